@@ -95,7 +95,12 @@ impl OpenJob {
     pub fn program(&self) -> Result<&JobProgram, CompileError> {
         self.program
             .get_or_init(|| {
-                let program = JobProgram::compile(&self.spec.shard_spec(), &self.limits, self.tier)?;
+                let mut spec = self.spec.shard_spec();
+                if self.spec.sorts_rows() {
+                    // A shard drops the rows beyond the limit in the same way, whichever process sorts them.
+                    spec.to_mut().client_limit = self.spec.limit;
+                }
+                let program = JobProgram::compile(&spec, &self.limits, self.tier)?;
                 self.start.get().into_iter().try_fold(program, |program, start| program.in_pass(start))
             })
             .as_ref()

@@ -8,6 +8,7 @@ use crate::runner::{self, JobOptions, OnInterrupt, Submission};
 use crate::signals::Signals;
 use crate::submit_retry::SubmitRetry;
 use crate::{Session, warnings};
+use bytes::Bytes;
 use quipu_api::service::{JobState, JobView};
 use quipu_calc::program::{CompileError, JobProgram};
 use quipu_dataset::encode::{LimitReached, SortLimit};
@@ -15,7 +16,10 @@ use quipu_spec::evaluation::TierChoice;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobSpec, OnError};
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, Write};
+use std::io::{self, BufReader, Seek, Write};
+
+/// The most bytes that are passed to the output's encoder at once.
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Runs a job until it has produced the rows that `window` (the sort order and row limit) selects, and writes them
 /// through `encoder`.
@@ -44,16 +48,17 @@ pub(crate) async fn run(
             attempt = before;
         }
     }
-    let Attempt { mut job, failure, spool, .. } = attempt;
+    let Attempt { mut job, failure, spool, unfinished, .. } = attempt;
     failure.map_or(Ok(()), Err)?;
     job.state = JobState::Succeeded;
     runner::warn_of_failed_rows(session, &job);
     session.ui.check_strict()?;
-    let replayed = replay(spool, encoder, out);
+    let output = EncodedOutput { encoder, out, signals: &session.signals, has_failed: false };
+    let replayed = output.write_rows(spool, unfinished);
     if session.signals.has_arrived() {
         return Err(runner::interrupted());
     }
-    replayed.map_err(|error| out.failure(&error))?;
+    replayed?;
     // Check `--strict` again, because the encoder may have printed a warning.
     session.ui.check_strict().map(|()| job)
 }
@@ -68,47 +73,52 @@ fn attribute_sort_key(session: &Session, spec: &JobSpec, failure: Failure) -> Fa
     Failure { is_from_client: failure.is_from_client || is_sort_key_error, ..failure }
 }
 
-/// A temporary file whose reads and writes fail after Ctrl-C, which interrupts a long merge or copy.
-struct Spool {
-    file: File,
-    signals: Signals,
-}
-
-impl Spool {
-    fn file(&mut self) -> io::Result<&mut File> {
-        if self.signals.has_arrived() { Err(io::Error::other("interrupted")) } else { Ok(&mut self.file) }
-    }
-}
-
-impl Read for Spool {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.file()?.read(buffer)
-    }
-}
-
-impl Write for Spool {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file()?.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
-    }
-}
-
 fn temporary_file_failure(error: &io::Error) -> Failure {
     let file = format!("a temporary file in {}", std::env::temp_dir().display());
     Failure::write(error, &file).hint("set TMPDIR to a directory with enough free space")
 }
 
-fn replay(mut spool: Spool, encoder: &mut dyn Encoder, out: &mut Destination) -> io::Result<()> {
-    spool.file.rewind()?;
-    let mut spool = BufReader::with_capacity(1 << 20, spool);
-    while let bytes @ [_, ..] = spool.fill_buf()? {
-        encoder.push(bytes, out)?;
-        spool.consume(spool.buffer().len());
+/// Writes to a destination through its encoder. Writes fail after Ctrl-C, which interrupts a long merge or copy.
+struct EncodedOutput<'a> {
+    encoder: &'a mut dyn Encoder,
+    out: &'a mut Destination,
+    signals: &'a Signals,
+    /// Whether the encoder or the destination has returned an error.
+    has_failed: bool,
+}
+
+impl EncodedOutput<'_> {
+    /// Writes the contents of `spool`, and then the rows that the encoder `unfinished` still holds.
+    fn write_rows(mut self, mut spool: File, unfinished: Option<Box<dyn Encoder>>) -> Result<(), Failure> {
+        let copied =
+            spool.rewind().and_then(|()| io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, spool), &mut self));
+        match copied.and_then(|_| unfinished.map_or(Ok(()), |mut window| window.finish(&mut self))) {
+            Ok(()) => self.encoder.finish(self.out).map_err(|error| self.out.failure(&error)),
+            Err(error) if self.has_failed => Err(self.out.failure(&error)),
+            Err(error) => Err(selection_failure(&error)
+                .unwrap_or_else(|| Failure::new(Exit::Internal, format!("sort and limit the rows: {error}")))),
+        }
     }
-    encoder.finish(out)
+}
+
+impl Write for EncodedOutput<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.signals.has_arrived() {
+            return Err(io::Error::other("interrupted"));
+        }
+        let bytes = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        self.encoder.push(bytes, self.out).map(|()| bytes.len()).inspect_err(|_| self.has_failed = true)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns the failure for an error in sorting or limiting rows, unless the job's results caused it.
+fn selection_failure(error: &io::Error) -> Option<Failure> {
+    let Some(cause) = error.get_ref() else { return Some(temporary_file_failure(error)) };
+    cause.downcast_ref::<CompileError>().map(|error| Failure::usage(error.to_string()).with_code(error.code()))
 }
 
 /// Submits a job whose rows this client sorts or limits.
@@ -135,7 +145,9 @@ struct Attempt {
     job: JobView,
     failure: Option<Failure>,
     is_full: bool,
-    spool: Spool,
+    spool: File,
+    /// The encoder that sorts and limits, unless the limit was reached. Sorted rows go from it directly to the output.
+    unfinished: Option<Box<dyn Encoder>>,
 }
 
 impl Attempt {
@@ -148,50 +160,42 @@ impl Attempt {
     ) -> Result<Self, Failure> {
         let (mut spec, full) = (spec.clone(), LimitReached::default());
         spec.client_limit = window.row_limit();
-        let file = tempfile::tempfile().map_err(|error| temporary_file_failure(&error))?;
-        let spool = Spool { file, signals: session.signals.clone() };
-        let mut spooled =
-            Spooled { window: window.encoder(&mut spec, &full), full, spool, is_full: false, failure: None };
+        let spool = tempfile::tempfile().map_err(|error| temporary_file_failure(&error))?;
+        let window = window.encoder_within(&mut spec, &full, session.sort_space());
+        let mut spooled = Spooled { window, full, spool, is_full: false, failure: None };
         let id = submit(session, spec, key, args).await?;
         let (mut unused, progress) = (Destination::open(None)?, session.ui.progress(false));
         let followed = runner::follow(session, id, &mut spooled, &mut unused, progress, OnInterrupt::Cancel).await;
-        let Spooled { is_full, spool, failure, .. } = spooled;
+        let Spooled { window, is_full, spool, failure, .. } = spooled;
         failure.map_or(Ok(()), Err)?;
         let failure = if is_full { None } else { followed.err() };
+        let unfinished = (!is_full).then_some(window);
         match failure {
             Some(failure) if failure.exit != Exit::Evaluation => Err(failure),
-            failure => Ok(Self { job: session.service.job(id).await?, failure, is_full, spool }),
+            failure => Ok(Self { job: session.service.job(id).await?, failure, is_full, spool, unfinished }),
         }
     }
 }
 
-/// Writes the sorted and limited rows to a temporary file. Fails once the row limit is reached, which makes the runner
+/// Writes the rows within the limit to a temporary file. Fails once the row limit is reached, which makes the runner
 /// cancel the job.
 struct Spooled {
     window: Box<dyn Encoder>,
     full: LimitReached,
-    spool: Spool,
+    spool: File,
     is_full: bool,
     /// An error that this encoder raised itself. It is stored here because the runner would misreport it as an error in
     /// reading the results or writing the output.
     failure: Option<Failure>,
 }
 
-impl Spooled {
-    fn note_failure(&mut self, error: &io::Error) {
-        self.failure = match error.get_ref() {
-            _ if self.spool.signals.has_arrived() => Some(runner::interrupted()),
-            Some(cause) => cause
-                .downcast_ref::<CompileError>()
-                .map(|error| Failure::usage(error.to_string()).with_code(error.code())),
-            None => Some(temporary_file_failure(error)),
-        };
-    }
-}
-
 impl Encoder for Spooled {
-    fn push(&mut self, bytes: &[u8], _out: &mut dyn Write) -> io::Result<()> {
-        self.window.push(bytes, &mut self.spool).inspect_err(|error| self.note_failure(error))?;
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.push_shared(Bytes::copy_from_slice(bytes), out)
+    }
+
+    fn push_shared(&mut self, bytes: Bytes, _out: &mut dyn Write) -> io::Result<()> {
+        self.window.push_shared(bytes, &mut self.spool).inspect_err(|error| self.failure = selection_failure(error))?;
         if !self.full.is_set() {
             return Ok(());
         }
@@ -201,6 +205,6 @@ impl Encoder for Spooled {
     }
 
     fn finish(&mut self, _out: &mut dyn Write) -> io::Result<()> {
-        self.window.finish(&mut self.spool).inspect_err(|error| self.note_failure(error))
+        Ok(())
     }
 }

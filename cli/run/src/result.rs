@@ -15,7 +15,8 @@ impl OutputOptions {
     /// Waits for a job, and writes its result.
     pub async fn write_result(&self, session: &Session, id: JobId) -> Result<(), Failure> {
         let view = session.service.job(id).await?;
-        let (selector, spec) = selecting_spec(&*session.service, &view).await?.map(client_selection).unzip();
+        let selecting = selecting_spec(&*session.service, &view).await?;
+        let (selector, spec) = selecting.map(|stored| client_selection(session, stored)).unzip();
         let stored = match spec.as_ref().map_or(view.format, JobSpec::result_format) {
             ResultFormat::Csv => Format::Csv,
             ResultFormat::Ndjson => Format::Ndjson,
@@ -85,10 +86,10 @@ impl OutputOptions {
 
 /// Returns an encoder that applies a stored job's sort order and row limit to its rows, as the submitting client would.
 /// Also returns the spec that describes the encoder's output.
-fn client_selection(stored: JobSpec) -> (Box<dyn Encoder>, JobSpec) {
+fn client_selection(session: &Session, stored: JobSpec) -> (Box<dyn Encoder>, JobSpec) {
     let limit = stored.client_limit.unwrap_or(u64::MAX);
     let window = SortLimit { limit, sort: stored.row_sort_keys().to_vec() };
     let spec = JobSpec { format: stored.cell_format(), keyed_text: None, sort_columns: Vec::new(), ..stored };
-    let selector = window.encoder(&mut spec.clone(), &LimitReached::default());
+    let selector = window.encoder_within(&mut spec.clone(), &LimitReached::default(), session.sort_space());
     (selector, spec)
 }

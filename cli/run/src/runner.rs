@@ -242,7 +242,7 @@ async fn copy(
             None | Some(Err(_)) if cancelled => return Err(FollowError::Job(interrupted())),
             Some(Ok(_)) if cancelled => {}
             Some(Ok(bytes)) => {
-                encoder.push(&bytes, out).map_err(FollowError::Write)?;
+                encoder.push_shared(bytes, out).map_err(FollowError::Write)?;
                 // Flush, so that a terminal or a pipe gets the rows without delay.
                 if out.is_stdout() {
                     out.flush().map_err(FollowError::Write)?;

@@ -7,6 +7,7 @@ use crate::warnings::PlanReport;
 use crate::{ClientOptions, Sources, Terminal, cluster};
 use quipu_api::service::JobService;
 use quipu_calc::formula::FunctionLibrary;
+use quipu_dataset::encode::ClientSpace;
 use quipu_node::config::{Config, Loaded};
 use quipu_plan::{PlanOptions, PlanStage, Planner, PreparedJob, TableOpener, UploadEnd};
 use quipu_sdk::Cluster;
@@ -166,6 +167,11 @@ impl Session {
     /// Returns the stages of a query, unless the user interrupts.
     pub(crate) async fn explain(&self, query: &Query) -> Result<Vec<PlanStage>, Failure> {
         self.signals.interruptible(self.planner.explain(query)).await
+    }
+
+    /// Returns the memory and the threads with which this client sorts rows.
+    pub(crate) fn sort_space(&self) -> Box<ClientSpace> {
+        Box::new(ClientSpace::new(&self.planner.config.worker, quipu_net::host::memory_bytes_max()))
     }
 
     pub fn note(&self, text: Arguments<'_>) {

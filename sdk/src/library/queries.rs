@@ -7,7 +7,7 @@ use futures_util::TryStreamExt;
 use quipu_api::driver::bind_totals;
 use quipu_api::service::{Code, JobState, JobView, ServiceError};
 use quipu_dataset::Cancel;
-use quipu_dataset::encode::{LimitReached, SortLimit};
+use quipu_dataset::encode::{ClientSpace, LimitReached, SortLimit};
 use quipu_plan::{
     CollectedWarnings, JobStart, PlanOptions, Planner, PreparedJob, Resolution, TableOpener, job_warnings,
     stored_warnings, take_row_window,
@@ -90,7 +90,8 @@ impl Cluster {
 
     async fn fill_window(&self, mut spec: JobSpec, window: &SortLimit) -> Result<WindowAttempt, Error> {
         let (full, mut bytes) = (LimitReached::default(), Vec::new());
-        let mut encoder = window.encoder(&mut spec, &full);
+        let space = ClientSpace::new(&self.config().worker, quipu_net::host::memory_bytes_max());
+        let mut encoder = window.encoder_within(&mut spec, &full, Box::new(space));
         spec.client_limit = window.row_limit();
         let unreadable = |error: io::Error| Error::Results(error.to_string());
         let running = self.submit(spec).await?;

@@ -15,6 +15,7 @@ mod encode_error;
 mod error;
 mod output_file;
 mod read;
+mod sort;
 mod storage;
 mod temporary;
 pub mod windows;

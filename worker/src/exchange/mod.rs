@@ -1,8 +1,10 @@
 //! A worker's side of the exchange: it stores runs, serves them to other workers, and fetches runs from other workers.
 
+mod held;
 mod reader;
 mod store;
 
+pub(crate) use held::HeldWindows;
 pub(crate) use reader::RunReader;
 pub(crate) use store::NewRun;
 pub use store::{RunStore, SpillDirError};
@@ -72,10 +74,15 @@ impl RunExchange {
         Arc::new(Self { store, client, server, master: Mutex::default() })
     }
 
+    /// Returns whether this is the only worker that its cluster can have.
+    pub(crate) fn is_embedded(&self) -> bool {
+        self.client.is_none()
+    }
+
     /// Returns whether other workers are expected to fetch this worker's runs without a relay.
     pub(crate) fn is_reachable(&self) -> bool {
         let was_relayed = self.master.lock().relayed_at.is_some_and(|at| at.elapsed() < UNREACHABLE_FOR);
-        self.client.is_none() || (self.server.is_some() && !was_relayed)
+        self.is_embedded() || (self.server.is_some() && !was_relayed)
     }
 
     pub(crate) fn welcomed(&self, store: Uuid, send: Option<SendToMaster>) {

@@ -2,6 +2,7 @@
 //!
 //! Nothing is synced. A run that is lost is computed again.
 
+use super::held::HeldWindows;
 use bytes::Bytes;
 use nix::sys::statvfs::fstatvfs;
 use parking_lot::Mutex;
@@ -20,6 +21,8 @@ use std::sync::Arc;
 
 /// In-memory runs may use `worker.memory_bytes_max / MEMORY_PART` bytes, in addition to `worker.memory_bytes_max`.
 const MEMORY_PART: u64 = 8;
+/// Unless its memory is configured, an embedded worker may hold columns in this part of the machine's memory.
+const MACHINE_PART: u64 = 4;
 /// Spilling leaves this many bytes of the disk free, or a tenth of the disk if that is less.
 const DISK_RESERVE_BYTES: u64 = 1 << 30;
 
@@ -49,6 +52,8 @@ fn temporary_directory_on_disk() -> Option<PathBuf> {
 pub struct RunStore {
     directory: PathBuf,
     memory: Arc<ByteBudget>,
+    /// The memory for [`HeldWindows`].
+    columns: Arc<ByteBudget>,
     disk: Arc<ByteBudget>,
     has_tenants: bool,
     jobs: Mutex<BTreeMap<JobId, Arc<JobRuns>>>,
@@ -61,6 +66,7 @@ struct JobRuns {
     /// The spill file, with its charge against the disk budget. The charge equals the file's length.
     spill: Mutex<Option<(Arc<File>, Charge)>>,
     runs: Mutex<BTreeMap<StageRun, Arc<[RunSegment]>>>,
+    windows: Mutex<BTreeMap<u8, Arc<HeldWindows>>>,
 }
 
 struct RunSegment {
@@ -86,9 +92,13 @@ impl RunStore {
                 ByteBudget::new("that directory is in memory", config.spill_bytes_max.min(memory_bytes_max / 2)),
             ),
         };
+        let memory = ByteBudget::new("worker.memory_bytes_max", memory_bytes_max / MEMORY_PART);
+        let machine = if config.memory_bytes_max == 0 { quipu_net::host::memory_bytes_max() } else { None };
+        let columns = machine.map(|bytes| ByteBudget::new("the machine's memory", bytes / MACHINE_PART));
         Self {
             directory,
-            memory: ByteBudget::new("worker.memory_bytes_max", memory_bytes_max / MEMORY_PART),
+            columns: columns.unwrap_or_else(|| Arc::clone(&memory)),
+            memory,
             disk,
             has_tenants,
             jobs: Mutex::default(),
@@ -106,6 +116,16 @@ impl RunStore {
     }
 
     pub(crate) fn begin_run(&self, namespace: &Namespace, job: JobId) -> NewRun<'_> {
+        NewRun { store: self, job: self.job(namespace, job), segments: Vec::new() }
+    }
+
+    /// Returns the columns of a level of window functions, which live as long as the job's runs.
+    pub(crate) fn windows(&self, namespace: &Namespace, job: JobId, level: u8) -> Arc<HeldWindows> {
+        let new = || Arc::new(HeldWindows::new(&self.columns));
+        Arc::clone(self.job(namespace, job).windows.lock().entry(level).or_insert_with(new))
+    }
+
+    fn job(&self, namespace: &Namespace, job: JobId) -> Arc<JobRuns> {
         let mut jobs = self.jobs.lock();
         let disk = match jobs.values().find(|other| other.namespace == *namespace) {
             Some(other) => Arc::clone(&other.disk),
@@ -114,12 +134,9 @@ impl RunStore {
             }
             None => Arc::clone(&self.disk),
         };
-        let new = || JobRuns { namespace: namespace.clone(), disk, spill: Mutex::default(), runs: Mutex::default() };
-        NewRun {
-            store: self,
-            job: Arc::clone(jobs.entry(job).or_insert_with(|| Arc::new(new()))),
-            segments: Vec::new(),
-        }
+        let (spill, runs, windows) = Default::default();
+        let new = || Arc::new(JobRuns { namespace: namespace.clone(), disk, spill, runs, windows });
+        Arc::clone(jobs.entry(job).or_insert_with(new))
     }
 
     fn find(&self, namespace: &Namespace, job: JobId, run: &StageRun) -> Option<Arc<[RunSegment]>> {

@@ -137,7 +137,7 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
     };
     let rows = task.first_row..task.first_row + task.rows;
     let run_as = |rows: Range<u64>, other: Option<&JobProgram>| -> Result<ProgramOutput, AttemptFailure> {
-        Ok(run(task, other, rows.clone(), input, &windows::lookups(reader, &rows)?, args)?)
+        Ok(run(task, other, rows.clone(), input, &windows::lookups(reader, &rows, input)?, args)?)
     };
     let run = |rows: Range<u64>| run_as(rows, None);
     commit::check(&task.job, task.first_row, storage)?;

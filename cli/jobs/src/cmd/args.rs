@@ -362,8 +362,8 @@ pub(crate) struct RowArgs {
 
     /// Sort rows or groups by columns or formulas, such as total:desc,region; repeatable
     ///
-    /// A key need not be in the output. Nulls come last. Ties keep the order of their keys or rows. Rows beyond 128 MiB
-    /// are sorted in temporary files in $TMPDIR.
+    /// A key need not be in the output. Nulls come last. Ties keep the order of their keys or rows. Rows that do not
+    /// fit in memory are sorted in temporary files in $TMPDIR.
     #[arg(long, value_name = "KEY[:desc],..", value_parser = argv::sort_keys)]
     sort: Vec<Formulas>,
 

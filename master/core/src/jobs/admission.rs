@@ -232,7 +232,11 @@ impl Admission {
             self.check_parts(&spec.queue.namespace, dataset)?;
         }
         let program = JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto)?;
-        let lean_spec = Arc::clone(program.spec());
+        let mut lean_spec = Arc::clone(program.spec());
+        if self.dirs == SharedDirs::Any && spec.queue.verify_permille > 0 {
+            // Only an embedded worker learns that a job is verified, because it must then write comparable runs.
+            Arc::make_mut(&mut lean_spec).queue.verify_permille = spec.queue.verify_permille;
+        }
         let program = if spec.selects_rows() { self.compile_sorted(&lean_spec)? } else { program };
         self.check_rows(spec, program.rows())?;
         if spec.sink.is_some() && program.reducers().is_some_and(JobReducers::may_take_passes) {

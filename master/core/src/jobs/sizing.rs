@@ -2,7 +2,7 @@
 
 use super::admission::Admission;
 use quipu_api::service::{Code, ServiceError};
-use quipu_calc::program::JobProgram;
+use quipu_calc::program::{JobProgram, THRESHOLD_ROWS_MAX};
 use quipu_calc::table::columnar::ShardColumns;
 use quipu_calc::windows::WindowPass;
 use quipu_master_stages::graph::{RUNS_MAX, WindowPlan};
@@ -36,6 +36,9 @@ const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
 const TABLE_TIME_FACTOR: u64 = 8;
 /// Shards of a columnar table have this many times more rows if the job filters rows or selects columns.
 pub(crate) const NARROWED_ROWS_FACTOR: u64 = 16;
+/// The most rows in a shard of a columnar table that keeps a threshold for a sort's limit. The longer the shard, the
+/// fewer of its pages have a row that passes.
+const THRESHOLD_SHARD_ROWS: u64 = 512 * BLOCK_ROWS;
 /// The row count of a shard whose output is cached, unless another limit is lower. Shards are larger if the job would
 /// otherwise have more than `CACHED_SHARDS` shards.
 const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
@@ -109,6 +112,8 @@ pub(super) fn plan_window(pass: &WindowPass, job: &JobPlan) -> Result<(WindowPla
             format!("these window functions take at most {rows_max} rows"),
         ));
     }
+    // Shorter shards of a columnar table would decode the same pages several times.
+    let initial_rows = if in_columns { shard_rows_max.min(PULLED_COLUMNAR_ROWS) } else { initial_rows };
     let arguments = JobPlan { granule, initial_rows, shard_rows_max, ..job.clone() };
     Ok((WindowPlan { arguments, partitions: pass.partitions() }, pass.arguments.read_columns().into()))
 }
@@ -135,11 +140,18 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     // so it is not streamed.
     let is_shared = matches!(&spec.kind, JobKind::Map { input, .. } if input.upload().is_none());
     let is_streamed = reduces && (in_columns || (is_shared && !spec.queue.cache));
+    let has_threshold = in_columns
+        && !spec.row_sort_keys().is_empty()
+        && spec.limit.or(spec.client_limit).is_some_and(|rows| rows <= THRESHOLD_ROWS_MAX);
+    // A sort has no output before its last row, so its shards can be as long as a typical row group, whose pages are
+    // then decoded once.
+    let is_sorted =
+        in_columns && !spec.row_sort_keys().is_empty() && program.row_bytes() * COLUMNAR_ROWS <= 2 * SHARD_BYTES_TARGET;
     let initial_rows = match &spec.kind {
         JobKind::Eval { .. } => EVAL_INITIAL_ROWS,
         JobKind::Map { .. } if pulled => PULLED_COLUMNAR_ROWS,
-        JobKind::Map { .. } if is_streamed => {
-            let factor = if spec.by.is_empty() || !in_columns {
+        JobKind::Map { .. } if is_streamed || has_threshold => {
+            let factor = if (spec.by.is_empty() && !has_threshold) || !in_columns {
                 TABLE_TIME_FACTOR
             } else {
                 TABLE_TIME_FACTOR * TABLE_TIME_FACTOR
@@ -147,6 +159,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
             let rows = (factor as f64 * INITIAL_NS / program.row_cost_ns()) as u64;
             rows.clamp(COLUMNAR_ROWS, factor * COLUMNAR_ROWS).next_multiple_of(BLOCK_ROWS)
         }
+        JobKind::Map { .. } if is_sorted => PULLED_COLUMNAR_ROWS,
         JobKind::Map { .. } => unit_rows.unwrap_or(if in_columns { COLUMNAR_ROWS } else { BLOCK_ROWS }),
         // Until a rate is measured, aim for a few milliseconds at the formula's estimated cost.
         JobKind::Sweep { .. } | JobKind::Sample { .. } => ((INITIAL_NS / program.row_cost_ns()) as u64)
@@ -162,12 +175,14 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         JobKind::Map { .. } if pulled => granule,
         // Small shards of Parquet would decode the pages between them twice.
         JobKind::Map { .. } if is_streamed => u64::MAX,
+        JobKind::Map { .. } if has_threshold => THRESHOLD_SHARD_ROWS,
         // The output of filtered or projected rows is usually far smaller than `row_bytes` suggests.
         JobKind::Map { condition, .. }
             if in_columns && !spec.queue.cache && (condition.is_some() || !spec.select.is_empty()) =>
         {
             (NARROWED_ROWS_FACTOR * target_rows).max(COLUMNAR_ROWS)
         }
+        JobKind::Map { .. } if is_sorted => PULLED_COLUMNAR_ROWS,
         JobKind::Map { .. } if in_columns => target_rows.max(COLUMNAR_ROWS),
         // The master merges each group once for every shard that has it.
         JobKind::Map { .. } if !spec.by.is_empty() => 4 * target_rows,
@@ -195,7 +210,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         initial_rows,
         shard_rows_max,
         time_factor: match spec.kind {
-            JobKind::Map { .. } if !spec.by.is_empty() => TABLE_TIME_FACTOR,
+            JobKind::Map { .. } if !spec.by.is_empty() || has_threshold || is_sorted => TABLE_TIME_FACTOR,
             _ => 1,
         },
         prefetches: true,

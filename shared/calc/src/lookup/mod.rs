@@ -7,9 +7,11 @@ mod keys;
 mod table;
 #[cfg(test)]
 mod tests;
+mod window_values;
 
 pub(crate) use index::{IndexNeeds, LookupIndex};
 pub(crate) use keys::{LookupKeyType, converted_keys, has_aliases};
+pub use window_values::WindowValues;
 
 use crate::error::{CompileError, RunError, StepError};
 use crate::names::add_columns;
@@ -53,6 +55,8 @@ pub struct LoadedLookup {
     /// If the lookup holds the values of window functions, the errors of the rows whose window arguments failed, in row
     /// order.
     pub(crate) failures: Arc<[RowError]>,
+    /// The values of window functions, which take the place of the table and its index.
+    pub(crate) window_values: Option<Arc<WindowValues>>,
 }
 
 /// A cached index. It is charged to the run memory, evicted when other runs need that memory, and rebuilt on demand.
@@ -73,7 +77,19 @@ impl RefUnwindSafe for LoadedLookup {}
 impl LoadedLookup {
     /// Creates a lookup from the bytes of its table.
     pub fn new(lookup: JobLookup, bytes: Bytes) -> Self {
-        Self { lookup, bytes: Some(bytes), building: Mutex::default(), index: Arc::default(), failures: Arc::default() }
+        Self {
+            lookup,
+            bytes: Some(bytes),
+            building: Mutex::default(),
+            index: Arc::default(),
+            failures: Arc::default(),
+            window_values: None,
+        }
+    }
+
+    /// Creates the lookup through which a shard reads the values of window functions.
+    pub fn from_window_values(lookup: JobLookup, values: WindowValues) -> Self {
+        Self { window_values: Some(Arc::new(values)), ..Self::new(lookup, Bytes::new()) }
     }
 
     /// For a lookup of window function values, sets the errors of the rows whose window arguments failed. The join

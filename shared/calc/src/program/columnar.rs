@@ -6,7 +6,7 @@ use super::output::ShardText;
 use super::run::Rows;
 use super::{JobProgram, ProgramInput};
 use crate::error::{RunError, StepError};
-use arrow_array::{Array, RecordBatch};
+use arrow_array::{Array, ArrayRef, RecordBatch};
 use parking_lot::Mutex;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
@@ -222,6 +222,12 @@ impl Rows for ColumnarRows {
             };
             self.write(block, part, &Vec::from_iter(values.iter().map(part_values)), out)
         })
+    }
+
+    fn output_array(&mut self, column: usize) -> Result<Option<ArrayRef>, StepError> {
+        let Some(array) = self.batch.as_ref().map(|batch| Arc::clone(batch.column(column))) else { return Ok(None) };
+        let batch = RecordBatch::try_from_iter([("", array)]).map_err(|error| RunError::Output(error.to_string()))?;
+        Ok(filled_batch(&batch, &self.null_values, &self.decoded[column..=column])?.columns().first().cloned())
     }
 
     fn select(&mut self, offsets: Option<&[u32]>) -> Result<bool, StepError> {

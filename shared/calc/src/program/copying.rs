@@ -9,7 +9,7 @@ use arrow_array::RecordBatch;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Values};
-use quipu_spec::job::{RowFormat, TableSchema};
+use quipu_spec::job::{JobKind, RowFormat, TableSchema};
 use quipu_table::columnar::{ChunkCopy, ColumnarFile, ColumnarReader, CopyTarget, Decode, RowsRequest};
 use quipu_table::render::{CopyError, CopyingWriter, OutputCell};
 use std::ops::Range;
@@ -22,6 +22,27 @@ impl JobProgram {
         let mut sizes = Vec::from_iter(groups.iter().map(|(_, rows)| rows.end - rows.start));
         sizes.sort_unstable();
         sizes.get(sizes.len() / 2).copied()
+    }
+
+    /// Returns the rows that the shard of `range` evaluates. If it copies column chunks, they extend to the end of its
+    /// last row group.
+    ///
+    /// # Errors
+    /// The shard's file cannot be opened.
+    pub fn evaluated_rows(&self, range: &Range<u64>, input: &ProgramInput) -> Result<Range<u64>, RunError> {
+        let mut end = range.end;
+        if let JobKind::Map { schema, .. } = &self.spec.kind
+            && schema.format.is_columnar()
+            && let Some(target) = self.copy_target()
+        {
+            let file = self.file.single(input, schema).map_err(|error| match error {
+                StepError::Memory(over) => RunError::Memory { first: range.start + 1, over },
+                StepError::Run(error) => error,
+            })?;
+            let last = file.and_then(|(_, file)| ChunkCopy::new(&file, &target)?.groups_from(range).pop());
+            end = last.map_or(end, |(_, rows)| rows.end.max(end));
+        }
+        Ok(range.start..end)
     }
 
     /// Returns a description of the job's output for copying column chunks, or `None` if the job may not copy chunks.

@@ -31,6 +31,7 @@ mod sort_keys;
 mod sorted_rows;
 mod streamed;
 mod supplied;
+mod threshold;
 pub mod totals;
 mod window_call;
 pub mod windows;
@@ -48,6 +49,7 @@ pub use quipu_kernel::control::RunControl;
 pub(crate) use results::scalar_of_json;
 pub use results::{GroupBlockSink, ResultShape};
 pub use sort_keys::sort_column;
+pub use threshold::THRESHOLD_ROWS_MAX;
 
 use bytes::Bytes;
 use quipu_kernel::budget::Charge;

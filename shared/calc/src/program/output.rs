@@ -56,6 +56,13 @@ impl ShardText {
         }
     }
 
+    /// Reserves capacity for `blocks` blocks like the only one so far, so that a growing output is not copied. Appending
+    /// charges the bytes as they are used.
+    pub(super) fn reserve_blocks(&mut self, blocks: u64) {
+        let more = (self.text.len() as u64).saturating_mul(blocks).min(CAPACITY_BYTES_MAX);
+        self.text.reserve_exact(more as usize);
+    }
+
     /// Removes all rows, and starts recording the end offset of each new row. The buffer's capacity stays charged to
     /// the memory budget.
     pub(super) fn restart_with_offsets(&mut self) {

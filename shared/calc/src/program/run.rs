@@ -15,10 +15,12 @@ use super::output::ShardText;
 use super::sheet::ValueSource;
 use super::streamed::StreamedRows;
 use super::supplied::SupplyRun;
+use super::threshold::Threshold;
 use super::{JobProgram, ProgramInput, ProgramOutput, RunControl};
 use crate::error::{RunError, StepError};
 use crate::lookup::LoadedLookup;
 use crate::render::{EvalFailure, write_eval_line};
+use arrow_array::ArrayRef;
 use bytes::Bytes;
 use quipu_formula::{Evaluator, Formula, FormulaError, Symbols};
 use quipu_kernel::budget::{Charge, OverBudget};
@@ -278,6 +280,10 @@ pub(super) trait Rows {
     fn load(&mut self, _column: usize, _offsets: Option<&[u32]>, _block: &mut Block) -> Result<(), StepError> {
         Ok(())
     }
+    /// Returns all rows of the last block for one column of the output's batches, or `None` if blocks hold that column.
+    fn output_array(&mut self, _column: usize) -> Result<Option<ArrayRef>, StepError> {
+        Ok(None)
+    }
     /// Sets which rows of the last block passed the filter, before rendering. Returns true if `render` expects values
     /// only for those rows, and false if it expects values at the block's original row positions.
     fn select(&mut self, _offsets: Option<&[u32]>) -> Result<bool, StepError> {
@@ -380,6 +386,7 @@ struct Shard<'a> {
     task: &'a ShardRun<'a>,
     spec: &'a JobSpec,
     filter: Option<&'a Filter>,
+    threshold: Option<Threshold<'a>>,
     fill: BlockFill,
     formulas: FormulaRun<'a>,
     /// The inputs of the reductions.
@@ -401,6 +408,7 @@ impl<'a> Shard<'a> {
             task,
             spec: &prepared.spec,
             filter: prepared.filter.as_ref(),
+            threshold: Threshold::for_job(prepared, task.memory),
             fill: BlockFill::new(prepared),
             formulas: FormulaRun::new(
                 formulas,
@@ -425,6 +433,7 @@ impl<'a> Shard<'a> {
         let JobSpec { on_error, end_row, .. } = *self.spec;
         let mut filter =
             self.filter.map(|filter| FilterRun::new(filter, self.task.memory, self.task.control)).transpose()?;
+        let mut threshold = self.threshold.take();
         let is_grouped = self.reducers.as_mut().is_some_and(|reducers| reducers.groups().is_some());
         let wants_inputs = self.reducers.as_ref().is_none_or(JobReducers::wants_inputs);
         // Stop at the shard's end row, because a shard whose range was shortened still has its whole input text. A
@@ -454,6 +463,9 @@ impl<'a> Shard<'a> {
             self.formulas.add_earlier_errors(unreadable);
             // Check for interruption before using the values, which are incomplete if evaluation was interrupted.
             self.task.control.check()?;
+            if let Some(threshold) = &mut threshold {
+                own.offsets = threshold.apply(&mut rows, (&mut block, &mut values), own.offsets)?;
+            }
             let takes_selection = is_grouped || rows.select(own.offsets)?;
             // Move the filtered rows back to their original positions in the block. The rounding of float sums depends
             // on row positions, and most renderers cannot handle a selection vector.
@@ -490,6 +502,9 @@ impl<'a> Shard<'a> {
             }
             if self.reducers.is_none() {
                 rows.render(&block, &values, &mut self.out)?;
+                if self.spec.format == RowFormat::Arrow && block.first_row == self.task.range.start {
+                    self.out.reserve_blocks((self.task.range.end - block.first_row) / BLOCK_ROWS);
+                }
                 // A Parquet shard never ends early, because a row group can't be split.
                 if self.out.is_long() && self.spec.format != RowFormat::Parquet {
                     rows_left = self.task.range.end - (block.first_row + len);

@@ -11,11 +11,12 @@ use super::sheet::own_name;
 use super::{CompileError, JobProgram, RunControl};
 use crate::error::{RunError, StepError};
 use crate::lookup::{
-    JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, LookupKeyType, check_keys, check_size, converted_keys,
-    has_aliases, lookup_error,
+    JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, LookupKeyType, WindowValues, check_keys, check_size,
+    converted_keys, has_aliases, lookup_error,
 };
 use crate::row_number::{ROW_NUMBER, has_window_values, reads_row_number};
 use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
+use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_reduce::column_of_values;
 use quipu_spec::BLOCK_ROWS;
@@ -246,9 +247,15 @@ impl Supplied {
     }
 }
 
+/// The source of a lookup's values in a shard.
+enum ShardLookup {
+    Table(Arc<LookupIndex>),
+    Window { values: Arc<WindowValues>, _charge: Charge },
+}
+
 /// The per-shard state of a job's lookups and draws.
 pub(super) struct SupplyRun {
-    indexes: Vec<Arc<LookupIndex>>,
+    lookups: Vec<ShardLookup>,
     failures: Vec<Arc<[RowError]>>,
     /// The state of each dependent draw by its index, created on first use.
     draws: HashMap<usize, DrawRun>,
@@ -268,14 +275,20 @@ impl SupplyRun {
             return Err(RunError::Input("a shard came without the lookups of its job".into()).into());
         }
         let bytes_max = job.limits.effective().lookup_bytes_max;
-        let mut indexes = Vec::with_capacity(loaded.len());
+        let (mut lookups, mut bytes) = (Vec::with_capacity(loaded.len()), 0);
         let read = job.formulas.as_ref().map(|formulas| formulas.looked_up(loaded.len())).unwrap_or_default();
         for ((name, lookup), read) in job.spec.lookups.keys().zip(loaded).zip(read) {
-            indexes.push(lookup.index(name, read, bytes_max, memory, control)?);
-            check_size(indexes.iter().map(|index| index.memory_bytes()).sum(), bytes_max).map_err(RunError::Lookup)?;
+            if let Some(values) = lookup.window_values.clone() {
+                lookups.push(ShardLookup::Window { _charge: memory.charge(values.memory_bytes())?, values });
+                continue;
+            }
+            let index = lookup.index(name, read, bytes_max, memory, control)?;
+            bytes += index.memory_bytes();
+            check_size(bytes, bytes_max).map_err(RunError::Lookup)?;
+            lookups.push(ShardLookup::Table(index));
         }
         let failures = loaded.iter().map(|lookup| Arc::clone(&lookup.failures)).collect();
-        Ok(Self { indexes, failures, draws: HashMap::new(), memory: Arc::clone(memory), control: Arc::clone(control) })
+        Ok(Self { lookups, failures, draws: HashMap::new(), memory: Arc::clone(memory), control: Arc::clone(control) })
     }
 
     /// Fills the valid rows of `out` with the supplied values. `read` has the columns of [`Supplied::reads`]. If
@@ -291,9 +304,13 @@ impl SupplyRun {
         match &supplied.source {
             Supplier::Row { lookup, compared, wanted, join } => {
                 repeat_failures(&self.failures[*lookup], read.first_row, offsets, on_error, out);
+                let ShardLookup::Table(index) = &self.lookups[*lookup] else {
+                    out.column = Column::Int(vec![0; read.len]);
+                    return Ok(());
+                };
                 let rows = match converted_keys(read, compared, wanted) {
-                    Some(keys) => self.indexes[*lookup].find(&keys, &Vec::from_iter(0..compared.len()), out),
-                    None => self.indexes[*lookup].find(read, compared, out),
+                    Some(keys) => index.find(&keys, &Vec::from_iter(0..compared.len()), out),
+                    None => index.find(read, compared, out),
                 };
                 if join.missing == OnMissing::Error && !has_window_values(join) {
                     let reason =
@@ -306,10 +323,13 @@ impl SupplyRun {
                         LookupIndex::shown_key(read, compared, row)
                     )
                 };
-                let ambiguous = self.indexes[*lookup].take_ambiguous(out);
+                let ambiguous = index.take_ambiguous(out);
                 fail_rows(&ambiguous, read, Code::DuplicateKey, reason, on_error, out);
             }
-            Supplier::Cell { lookup, column } => self.indexes[*lookup].gather(*column, read, out),
+            Supplier::Cell { lookup, column } => match &self.lookups[*lookup] {
+                ShardLookup::Table(index) => index.gather(*column, read, out),
+                ShardLookup::Window { values, .. } => values.fill(*column, read.first_row, offsets, out),
+            },
             Supplier::Null => {
                 let valid = out.states.iter_mut().filter(|state| **state == RowState::Valid);
                 valid.for_each(|state| *state = RowState::Null);

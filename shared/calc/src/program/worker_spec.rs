@@ -91,7 +91,11 @@ pub(super) fn lean(spec: &JobSpec) -> JobSpec {
         copied_group_rows: None,
         keyed_text: spec.keyed_text.clone(),
         sort_columns: spec.sort_columns.clone(),
-        client_limit: None,
+        client_limit: if spec.client_selects_rows() && !spec.row_sort_keys().is_empty() {
+            spec.client_limit
+        } else {
+            None
+        },
         null_types: spec.null_types.clone(),
         warnings: Vec::new(),
     }

@@ -58,9 +58,14 @@ pub(super) fn types_of_arrow(header: &[u8]) -> Option<SchemaRef> {
 /// # Errors
 /// If `results` is not a complete Arrow result.
 pub fn decode_arrow(results: Vec<u8>) -> Result<(SchemaRef, Vec<RecordBatch>), ArrowError> {
+    decode_messages(&[results.into()])
+}
+
+/// Like [`decode_arrow`], for results in several chunks.
+pub(crate) fn decode_messages(chunks: &[Bytes]) -> Result<(SchemaRef, Vec<RecordBatch>), ArrowError> {
     let mut decoder = StreamDecoder::new();
     let mut batches = Vec::new();
-    for bytes in [results, END_OF_STREAM.to_vec()] {
+    for bytes in chunks.iter().cloned().chain([Bytes::from_static(&END_OF_STREAM)]) {
         let mut bytes = bytes.into();
         while let Some(batch) = decoder.decode(&mut bytes)? {
             batches.push(batch);
@@ -86,6 +91,10 @@ struct ArrowMessages {
 
 impl Encoder for ArrowMessages {
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.push_shared(Bytes::copy_from_slice(bytes), out)
+    }
+
+    fn push_shared(&mut self, bytes: Bytes, out: &mut dyn Write) -> io::Result<()> {
         let mut bytes = bytes.into();
         loop {
             let batch = self.decoder.decode(&mut bytes).map_err(damaged)?;

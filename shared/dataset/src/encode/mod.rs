@@ -10,13 +10,13 @@ mod batches;
 mod chain;
 mod convert;
 mod delimited;
-mod external_sort;
 mod fields;
 mod outcomes;
 mod reductions;
 mod selection;
 mod sheet;
 mod sorted;
+mod sorted_output;
 mod sorted_runs;
 mod table;
 mod terminal;
@@ -25,14 +25,15 @@ mod window;
 mod xlsx;
 
 pub use crate::encode_error::EncodeError;
+pub use crate::sort::{ClientSpace, SortSpace, TemporarySpace};
 pub use crate::write::encode::{
     ByLine, Encoder, LineEncoder, Verbatim, arrow, compressed_arrow, compressed_text, json_array, parquet,
 };
 pub use batches::decode_arrow;
+pub(crate) use batches::decode_messages;
 pub use chain::chain;
 pub use convert::convert;
 pub use delimited::delimited;
-pub use external_sort::{SortSpace, TemporarySpace};
 pub use outcomes::{EvalItem, FailedFormula, OutcomeEncoder, OutcomeFormat};
 pub use quipu_calc::render::delimited::{FormulaCells, csv_delimiter};
 pub use reductions::{ReductionFormat, reductions, reductions_as_xlsx};

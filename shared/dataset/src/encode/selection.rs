@@ -1,8 +1,8 @@
 //! Sorts and limits the rows of a job on a master, with the encoder that a client uses.
 
 use super::Encoder;
-use super::external_sort::SortSpace;
 use super::window::{LimitReached, SortLimit};
+use crate::sort::SortSpace;
 use quipu_calc::program::JobProgram;
 use quipu_spec::job::{JobSpec, RowFormat};
 use std::io::{self, Write};

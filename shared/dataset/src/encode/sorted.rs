@@ -1,11 +1,11 @@
-//! Sorts record batches. Keys and rows are converted to Arrow's row format, whose bytes compare as their values do.
+//! Converts record batches to the forms in which they are sorted. Keys have Arrow's row format, whose bytes compare as
+//! their values do.
 
-use super::external_sort::{ExternalSort, SortSpace};
+use crate::sort::{KeyList, SortRows, is_flat};
 use arrow_array::cast::AsArray;
-use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
+use arrow_array::{ArrayRef, RecordBatch, make_array};
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{Schema, SchemaRef};
-use arrow_select::filter::filter_record_batch;
 use quipu_calc::program::{KeyEncoder, numeric_keys, sort_column};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::SortKey;
@@ -13,12 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 /// A batch of sorted rows is emitted early once its rows reach this many bytes.
-const BATCH_BYTES: usize = 16 << 20;
-
-pub(super) struct BatchSorter {
-    codec: RowCodec,
-    sort: ExternalSort,
-}
+pub(super) const BATCH_BYTES: usize = 16 << 20;
 
 /// Converts batches to sort keys and rows, and rows back to batches.
 pub(super) struct RowCodec {
@@ -28,6 +23,8 @@ pub(super) struct RowCodec {
     stringified: Vec<usize>,
     written: Vec<usize>,
     cells: RowConverter,
+    /// For each written column that is not flat, the converter of its values to bytes.
+    packers: Vec<Option<RowConverter>>,
     types: SchemaRef,
 }
 
@@ -52,7 +49,9 @@ impl RowCodec {
         let fields = written.iter().zip(decoded);
         let fields = fields.map(|(at, column)| types.field(*at).clone().with_data_type(column.data_type().clone()));
         let types = Arc::new(Schema::new_with_metadata(Vec::from_iter(fields), types.metadata().clone()));
-        Ok(Self { key_columns, keys, stringified, written: written.to_vec(), cells, types })
+        let packer = |ty| (!is_flat(&ty)).then(|| RowConverter::new(vec![SortField::new(ty)])).transpose();
+        let packers = written.iter().map(type_of).map(packer).collect::<Result<_, _>>().map_err(io::Error::other)?;
+        Ok(Self { key_columns, keys, stringified, written: written.to_vec(), cells, packers, types })
     }
 
     /// Returns the schema of the sorted batches.
@@ -74,6 +73,37 @@ impl RowCodec {
     pub(super) fn cells(&self, batch: &RecordBatch) -> io::Result<Rows> {
         let columns = Vec::from_iter(self.written.iter().map(|index| Arc::clone(batch.column(*index))));
         self.cells.convert_columns(&columns).map_err(io::Error::other)
+    }
+
+    /// Returns the keys of a batch with its written columns, all of them flat.
+    pub(super) fn flatten(&self, batch: &RecordBatch) -> io::Result<SortRows> {
+        let array = |rows: Rows| {
+            let mut list = KeyList::default();
+            list.extend(&rows);
+            list.into_array()
+        };
+        let flat = |(index, packer): (&usize, &Option<RowConverter>)| -> io::Result<ArrayRef> {
+            let column = Arc::clone(batch.column(*index));
+            let Some(packer) = packer else { return Ok(column) };
+            Ok(Arc::new(array(packer.convert_columns(&[column]).map_err(io::Error::other)?)))
+        };
+        let columns = self.written.iter().zip(&self.packers).map(flat).collect::<io::Result<_>>()?;
+        Ok(SortRows { keys: array(self.keys(batch)?), columns })
+    }
+
+    /// Converts the columns of [`Self::flatten`] to a batch of [`Self::types`].
+    pub(super) fn unflatten(&self, mut columns: Vec<ArrayRef>) -> io::Result<RecordBatch> {
+        for (column, packer) in columns.iter_mut().zip(&self.packers) {
+            let Some(packer) = packer else {
+                // Drop a bitmap without nulls. It depends on the neighbouring rows, and must not affect the encoding.
+                *column = make_array(column.to_data());
+                continue;
+            };
+            let parser = packer.parser();
+            let rows = column.as_binary::<i64>().iter().flatten().map(|row| parser.parse(row));
+            *column = packer.convert_rows(rows).map_err(io::Error::other)?.remove(0);
+        }
+        RecordBatch::try_new(Arc::clone(&self.types), columns).map_err(io::Error::other)
     }
 
     /// Calls `emit` with batches of the rows that `source` yields.
@@ -99,77 +129,5 @@ impl RowCodec {
             flush(&mut rows)
         })?;
         if rows.num_rows() > 0 { flush(&mut rows) } else { Ok(()) }
-    }
-}
-
-impl BatchSorter {
-    /// Creates a sorter that keeps the first `limit` rows.
-    pub(super) fn new(codec: RowCodec, limit: usize, space: Box<dyn SortSpace>) -> Self {
-        Self { codec, sort: ExternalSort::with_space(limit, space) }
-    }
-
-    pub(super) fn push(&mut self, batch: &RecordBatch) -> io::Result<()> {
-        let keys = self.codec.keys(batch)?;
-        let is_accepted: Vec<bool> = keys.iter().map(|key| self.sort.accepts(key.data())).collect();
-        let accepted = filter_record_batch(batch, &BooleanArray::from(is_accepted.clone()));
-        let cells = self.codec.cells(&accepted.map_err(io::Error::other)?)?;
-        let keys = keys.iter().zip(is_accepted).filter_map(|(key, is_accepted)| is_accepted.then_some(key));
-        keys.zip(&cells).try_for_each(|(key, row)| self.sort.push(key.data(), row.data()))
-    }
-
-    /// Calls `emit` with the sorted batches.
-    pub(super) fn finish(self, emit: &mut dyn FnMut(&RecordBatch) -> io::Result<()>) -> io::Result<()> {
-        self.codec.decode(|rows| self.sort.finish(rows), emit)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::encode::TemporarySpace;
-    use arrow_array::types::{Float64Type, Int8Type};
-    use arrow_array::{DictionaryArray, Float64Array};
-
-    #[test]
-    fn floats_sort_in_canonical_order() {
-        let values: ArrayRef = Arc::new(Float64Array::from(vec![0.0, -f64::NAN, -0.0, f64::INFINITY, f64::NAN, -1.0]));
-        let batch = RecordBatch::try_from_iter([("v", values)]).unwrap();
-        let codec = RowCodec::new(&batch.schema(), &[SortKey::parse("v")], &[0], &[]).unwrap();
-        let mut sorter = BatchSorter::new(codec, usize::MAX, Box::new(TemporarySpace));
-        sorter.push(&batch).unwrap();
-        let mut bits = Vec::new();
-        let mut collect = |batch: &RecordBatch| {
-            bits.extend(batch.column(0).as_primitive::<Float64Type>().values().iter().map(|x| x.to_bits()));
-            Ok(())
-        };
-        sorter.finish(&mut collect).unwrap();
-        assert_eq!(bits, [-1.0, 0.0, -0.0, f64::INFINITY, -f64::NAN, f64::NAN].map(f64::to_bits));
-    }
-
-    #[test]
-    fn dictionary_encoded_columns_sort_by_value() {
-        let batch = |names: [&str; 3], values: [Option<f64>; 3]| {
-            let names: ArrayRef = Arc::new(DictionaryArray::<Int8Type>::from_iter(names));
-            let values: ArrayRef = Arc::new(Float64Array::from(values.to_vec()));
-            RecordBatch::try_from_iter_with_nullable([("name", names, true), ("v", values, true)]).unwrap()
-        };
-        let batches = [
-            batch(["z", "b", "c"], [Some(1.0), None, Some(-2.0)]),
-            batch(["d", "a", "f"], [Some(9.5), Some(1.0), None]),
-        ];
-        for (keys, expected) in [("v:desc", "dzacbf"), ("v", "czadbf"), ("v,name", "cazdbf"), ("name:desc", "zfdcba")] {
-            let keys: Vec<SortKey> = keys.split(',').map(SortKey::parse).collect();
-            let codec = RowCodec::new(&batches[0].schema(), &keys, &[0], &[]).unwrap();
-            let mut sorter = BatchSorter::new(codec, usize::MAX, Box::new(TemporarySpace));
-            batches.iter().for_each(|batch| sorter.push(batch).unwrap());
-            let mut names = String::new();
-            let mut collect = |batch: &RecordBatch| {
-                assert_eq!(batch.num_columns(), 1);
-                names.extend(batch.column(0).as_string::<i32>().iter().flatten());
-                Ok(())
-            };
-            sorter.finish(&mut collect).unwrap();
-            assert_eq!(names, expected);
-        }
     }
 }

@@ -2,9 +2,9 @@
 //! all runs are merged.
 
 use super::batches::{decode_arrow, sortable_sink, written_columns};
-use super::external_sort::ExternalSort;
 use super::selection::count_arrow_rows;
 use super::sorted::RowCodec;
+use crate::sort::KeyList;
 use arrow_array::{BooleanArray, RecordBatch};
 use arrow_ipc::writer::StreamWriter;
 use arrow_select::filter::filter_record_batch;
@@ -73,20 +73,16 @@ impl<'a> RunSorter<'a> {
     pub fn top_rows(&self, output: &[u8], reserve: Reserve<'_>) -> io::Result<Option<Vec<u8>>> {
         let rows = count_arrow_rows(output);
         let Some(limit) = self.spec.limit.filter(|limit| *limit < rows) else { return Ok(None) };
-        reserve(3 * output.len() + rows.min(2 * limit) as usize * SORT_BYTES)?;
+        reserve(3 * output.len() + rows as usize * SORT_BYTES)?;
         let (types, batches) = decode_arrow([self.header, output].concat()).map_err(io::Error::other)?;
-        let (mut sort, mut is_kept) = (ExternalSort::new(limit as usize, usize::MAX), Vec::new());
+        let (mut keys, mut is_kept) = (KeyList::default(), vec![false; rows as usize]);
         for batch in &batches {
             self.for_each_key(batch, &mut |key| {
-                let position = is_kept.len().to_le_bytes();
-                is_kept.push(false);
-                if sort.accepts(key) { sort.push(key, &position) } else { Ok(()) }
+                keys.push(key);
+                Ok(())
             })?;
         }
-        sort.finish(&mut |position| {
-            is_kept[usize::from_le_bytes(position.try_into().map_err(io::Error::other)?)] = true;
-            Ok(())
-        })?;
+        keys.order(limit as usize).into_iter().for_each(|row| is_kept[row as usize] = true);
         let mut writer = StreamWriter::try_new(Vec::new(), &types).map_err(io::Error::other)?;
         // Discard the schema message that the writer emitted, because the job's header already has the schema.
         writer.get_mut().clear();

@@ -1,9 +1,10 @@
 //! Limits a job's results to their first rows, optionally after sorting them by some columns.
 
 use super::batches::{BatchSink, from_arrow, sortable_sink, written_columns};
-use super::external_sort::{SortSpace, TemporarySpace};
-use super::sorted::{BatchSorter, RowCodec};
+use super::sorted::RowCodec;
+use super::sorted_output::BatchSorter;
 use super::{Encoder, csv_delimiter};
+use crate::sort::{SortSpace, TemporarySpace};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use quipu_calc::program::JobProgram;
@@ -48,6 +49,16 @@ impl SortLimit {
     /// Returns an encoder that sorts the rows and writes the first `limit` of them in the original format of `spec`.
     /// May change `spec`, so that the job produces the format that the encoder reads.
     pub fn encoder(&self, spec: &mut JobSpec, full: &LimitReached) -> Box<dyn Encoder> {
+        self.encoder_within(spec, full, Box::new(TemporarySpace))
+    }
+
+    /// Like [`Self::encoder`], with the memory, the threads and the spill file of `space`.
+    pub fn encoder_within(
+        &self,
+        spec: &mut JobSpec,
+        full: &LimitReached,
+        space: Box<dyn SortSpace>,
+    ) -> Box<dyn Encoder> {
         let format = spec.format;
         if self.sort.is_empty() && matches!(format, RowFormat::Csv | RowFormat::Ndjson) {
             let delimiter = (format == RowFormat::Csv).then(|| csv_delimiter(spec));
@@ -59,7 +70,7 @@ impl SortLimit {
         // Ignore a compile error here, because the cluster reports it when the job is submitted.
         let program = JobProgram::compile(spec, &FormulaLimits::CEILING, TierChoice::Auto);
         let stringified = program.map(|program| program.stringified_columns()).unwrap_or_default();
-        self.arrow_encoder(format, stringified, Box::new(TemporarySpace), full)
+        self.arrow_encoder(format, stringified, space, full)
     }
 
     /// Returns an encoder that reads the results of a [sortable](JobSpec::sortable_by) job, and writes the first
@@ -158,7 +169,7 @@ impl BatchSink for FirstRows {
 
     fn end(&mut self, out: &mut dyn Write) -> io::Result<()> {
         if let Some(sorter) = self.sorter.take() {
-            sorter.finish(&mut |batch| self.sink.batch(batch, out))?;
+            sorter.finish(self.format, out)?;
         }
         self.sink.end(out)
     }
@@ -171,8 +182,37 @@ impl BatchSink for FirstRows {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::encode::count_arrow_rows;
     use arrow_array::{ArrayRef, Int64Array};
     use arrow_ipc::writer::StreamWriter;
+    use quipu_calc::budget::ByteBudget;
+    use quipu_calc::memory::RunMemory;
+    use quipu_calc::program::ProgramInput;
+    use quipu_spec::job::{Axis, AxisValues, JobKind, OnError};
+
+    /// Runs a sweep as one shard. Returns its first 20 sorted rows with its failed rows, and the rows of its output.
+    fn top_of_sweep(keys: &str, client_limit: Option<u64>) -> ((Vec<u8>, u64), u64) {
+        let axes = vec![Axis { name: "i".into(), values: AxisValues::IntRange { start: 0, stop: 13_000, step: 1 } }];
+        let kind = JobKind::Sweep { formula: "i * 7919 % (i % 500)".into(), name: "r".into(), axes };
+        let mut spec = JobSpec { client_limit, on_error: OnError::Null, ..JobSpec::new(kind) };
+        let window = SortLimit { limit: 20, sort: keys.split(',').map(SortKey::parse).collect() };
+        let (mut encoder, mut out) = (window.encoder(&mut spec, &LimitReached::default()), Vec::new());
+        let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
+        let memory = RunMemory::new(ByteBudget::new("memory", 1 << 30));
+        let output = program.run(0..13_000, &ProgramInput::Generated, &Arc::default(), &memory).unwrap();
+        encoder.push(&[program.header(), &output.bytes].concat(), &mut out).unwrap();
+        encoder.finish(&mut out).unwrap();
+        ((out, output.failed), count_arrow_rows(&output.bytes))
+    }
+
+    #[test]
+    fn threshold_drops_only_rows_beyond_the_limit() {
+        for keys in ["r", "r:desc", "i:desc", "i % 2 == 0,r:desc", "str(r):desc,i:desc"] {
+            let (result, rows) = top_of_sweep(keys, Some(20));
+            assert_eq!(result, top_of_sweep(keys, None).0, "{keys}");
+            assert!(rows < 1_000, "{keys}: {rows} rows");
+        }
+    }
 
     /// Limits two batches of three rows each, of which the second has arrived in part.
     fn limit_partial_stream(limit: u64) -> io::Result<Vec<u8>> {

@@ -2,7 +2,7 @@
 
 use super::local::LocalTable;
 use crate::windows::{
-    ChunkSink, FAILURES_KEY, KeyedChunks, PartitionScan, failures_of, partition, value_keys, values_of,
+    ChunkSink, FAILURES_KEY, KeyedChunks, PartitionScan, ScanInput, failures_of, partition, value_keys, values_of,
 };
 use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
@@ -99,7 +99,9 @@ impl<'a> LocalLookups<'a> {
             if pass.scans[number].is_reversed {
                 chunks.reverse();
             }
-            let read = |take: ChunkSink<'_, io::Error>| chunks.iter().try_for_each(|chunk| take(&self.read(*chunk)?));
+            let read = |take: ChunkSink<'_, io::Error>| {
+                chunks.iter().try_for_each(|chunk| take(ScanInput::Encoded(&self.read(*chunk)?)))
+            };
             scan.run(&read, &mut |chunks, _| self.write(chunks, &mut values[number]))?;
         }
         Ok(values)

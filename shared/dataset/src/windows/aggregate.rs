@@ -132,7 +132,7 @@ fn column_type(ty: &DataType) -> (ColumnType, ResultColumn) {
 }
 
 /// Converts an Arrow array of a formula's results back to [`Values`].
-fn values_of(array: &ArrayRef, first_row: u64) -> Values {
+pub(super) fn values_of(array: &ArrayRef, first_row: u64) -> Values {
     let column = match column_type(array.data_type()).0 {
         ColumnType::Int => Column::Int(array.as_primitive::<Int64Type>().values().to_vec()),
         ColumnType::Float => Column::Float(array.as_primitive::<Float64Type>().values().to_vec()),
@@ -147,6 +147,9 @@ fn values_of(array: &ArrayRef, first_row: u64) -> Values {
         }
         ColumnType::String => Column::String(array.as_string::<i32>().iter().map(Option::unwrap_or_default).collect()),
     };
-    let states = (0..array.len()).map(|row| if array.is_valid(row) { RowState::Valid } else { RowState::Null });
-    Values { first_row, column, states: states.collect(), errors: Vec::new() }
+    let mut states = vec![RowState::Valid; array.len()];
+    if let Some(valid) = array.nulls() {
+        (!valid.inner()).set_indices().for_each(|row| states[row] = RowState::Null);
+    }
+    Values { first_row, column, states, errors: Vec::new() }
 }

@@ -4,27 +4,33 @@
 //! ```text
 //!  a shard's arguments --partition--> a chunk per partition --PartitionScan--> a chunk per span of rows --values_of--> lookup
 //! ```
-//! A chunk consists of Arrow IPC record batches without their schema, so chunks can be concatenated.
+//! A chunk consists of Arrow IPC record batches without their schema, so chunks can be concatenated. If one process
+//! runs all stages, it passes [`HeldArguments`] and [`HeldValues`] instead of chunks, for as long as they fit in memory.
 
 mod aggregate;
+mod groups;
+mod held;
+mod kernels;
+mod numbered;
 mod order;
 mod scan;
 mod state;
 #[cfg(test)]
 mod tests;
 
-pub use scan::{ChunkSink, PartitionScan};
+pub use held::{HeldArguments, HeldValues};
+pub use scan::{ChunkSink, PartitionScan, ScanInput};
 
-use crate::encode::decode_arrow;
+use crate::encode::decode_messages;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array};
 use arrow_ipc::writer::StreamWriter;
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{ArrowError, Schema, SortOptions};
-use arrow_select::concat::concat_batches;
 use arrow_select::filter::filter_record_batch;
 use arrow_select::take::take_record_batch;
 use bytes::Bytes;
+use numbered::{NumberedRows, window_values};
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::ProgramOutput;
 use quipu_calc::program::{canonical_floats, numeric_keys};
@@ -120,10 +126,34 @@ fn key_rows(scan: &WindowScan, batch: &RecordBatch, keys: &[(usize, bool)]) -> R
     RowConverter::new(columns.iter().zip(keys).map(field).collect())?.convert_columns(&columns)
 }
 
-/// Encodes each row's group keys as bytes that are equal within a group. Returns `None` if the scan has no group keys.
-fn group_keys(scan: &WindowScan, batch: &RecordBatch) -> Result<Option<Rows>, ArrowError> {
-    let keys = Vec::from_iter(scan.keys.clone().map(|index| (index, false)));
-    (!keys.is_empty()).then(|| key_rows(scan, batch, &keys)).transpose()
+/// Encodes each row's group keys as bytes that are equal within a group.
+fn group_keys(scan: &WindowScan, batch: &RecordBatch) -> Result<Rows, ArrowError> {
+    key_rows(scan, batch, &Vec::from_iter(scan.keys.clone().map(|index| (index, false))))
+}
+
+/// Returns each partition of a scan with group keys, and the rows of `batch` that belong to it.
+fn partition_members(scan: &WindowScan, batch: &RecordBatch) -> Result<Vec<(u64, UInt32Array)>, ArrowError> {
+    let (count, block) = (scan.partitions.end - scan.partitions.start, BLOCK_ROWS as usize);
+    let mut members = vec![Vec::new(); count as usize];
+    for first in (0..batch.num_rows()).step_by(block) {
+        let keys = group_keys(scan, &batch.slice(first, block.min(batch.num_rows() - first)))?;
+        for (key, row) in keys.iter().zip(first as u32..) {
+            members[(xxh3_64(key.data()) % count) as usize].push(row);
+        }
+    }
+    members.iter_mut().for_each(Vec::shrink_to_fit);
+    Ok(scan.partitions.clone().zip(members.into_iter().map(UInt32Array::from)).collect())
+}
+
+/// Returns the readable rows in one shard's output of [`WindowPass::arguments`], if there are any.
+fn argument_rows(pass: &WindowPass, output: &ProgramOutput) -> Result<Option<NumberedRows>, ArrowError> {
+    let (_, mut batches) = decode_messages(&[Bytes::copy_from_slice(pass.arguments.header()), output.bytes.clone()])?;
+    for batch in &mut batches {
+        if let Some(is_readable) = batch.column(0).nulls() {
+            *batch = filter_record_batch(batch, &BooleanArray::from(is_readable.inner().clone()))?;
+        }
+    }
+    NumberedRows::new(&batches)
 }
 
 /// Splits one shard's output of [`WindowPass::arguments`] into one chunk per partition, keyed by the partition number.
@@ -131,31 +161,29 @@ fn group_keys(scan: &WindowScan, batch: &RecordBatch) -> Result<Option<Rows>, Ar
 /// # Errors
 /// If `output` was not produced by the argument program of `pass`.
 pub fn partition(pass: &WindowPass, output: &ProgramOutput) -> Result<KeyedChunks, WindowError> {
-    let (types, batches) = decode_arrow([pass.arguments.header(), &output.bytes].concat())?;
-    let (mut all, mut chunks) = (concat_batches(&types, &batches)?, Vec::new());
-    drop(batches);
-    if let Some(is_readable) = all.column(0).nulls() {
-        all = filter_record_batch(&all, &BooleanArray::from(is_readable.inner().clone()))?;
-    }
-    let scans = if all.num_rows() > 0 { &pass.scans[..] } else { &[] };
-    for scan in scans {
-        let batch = all.project(&scan.columns)?;
+    let Some(all) = argument_rows(pass, output)? else { return failure_chunks(output) };
+    let mut chunks = Vec::new();
+    for scan in &pass.scans {
+        let batch = all.batch(&scan.columns, None)?;
         let mut codec = ChunkCodec::new(batch.schema_ref())?;
-        let Some(keys) = group_keys(scan, &batch)? else {
+        if scan.keys.is_empty() {
             chunks.push((scan.partitions.start, codec.encode(&batch)?));
             continue;
-        };
-        let count = scan.partitions.end - scan.partitions.start;
-        let mut members = vec![Vec::new(); count as usize];
-        keys.iter().zip(0..).for_each(|(key, row)| members[(xxh3_64(key.data()) % count) as usize].push(row));
-        for (partition, rows) in scan.partitions.clone().zip(members).filter(|(_, rows)| !rows.is_empty()) {
-            chunks.push((partition, codec.encode(&take_record_batch(&batch, &UInt32Array::from(rows))?)?));
+        }
+        for (partition, rows) in partition_members(scan, &batch)?.iter().filter(|(_, rows)| !rows.is_empty()) {
+            chunks.push((*partition, codec.encode(&take_record_batch(&batch, rows)?)?));
         }
     }
-    if !output.errors.is_empty() {
-        chunks.push((FAILURES_KEY, postcard::to_stdvec(&output.errors)?));
-    }
+    chunks.extend(failure_chunks(output)?);
     Ok(chunks)
+}
+
+/// Returns the chunk that lists the failed rows of a shard's arguments, if there are any.
+///
+/// # Errors
+/// If the list cannot be encoded.
+pub fn failure_chunks(output: &ProgramOutput) -> Result<KeyedChunks, WindowError> {
+    Ok(if output.errors.is_empty() { Vec::new() } else { vec![(FAILURES_KEY, postcard::to_stdvec(&output.errors)?)] })
 }
 
 /// Returns the span length: the number of consecutive input rows whose window function results are stored under one
@@ -185,15 +213,28 @@ pub fn failures_of(chunks: &[Bytes]) -> Result<Arc<[RowError]>, WindowError> {
 /// [`value_keys`], in any order.
 ///
 /// # Errors
-/// If the scan's result types cannot be encoded as Arrow.
+/// If a chunk does not belong to the scan.
 pub fn values_of(
     scan: &WindowScan,
     chunks: &[Bytes],
     failures: &Arc<[RowError]>,
 ) -> Result<Arc<LoadedLookup>, WindowError> {
-    let mut table = StreamWriter::try_new(Vec::new(), &scan.types)?;
-    // Reserve 8 extra bytes for the Arrow end-of-stream marker.
-    table.get_mut().reserve(chunks.iter().map(Bytes::len).sum::<usize>() + 8);
-    chunks.iter().for_each(|chunk| table.get_mut().extend_from_slice(chunk));
-    Ok(Arc::new(LoadedLookup::new(scan.lookup.clone(), table.into_inner()?.into()).with_failures(Arc::clone(failures))))
+    values_within(scan, &(0..u64::MAX), (chunks, &[]), failures)
+}
+
+/// Like [`values_of`] for the input `rows`, if the values of some partitions are `held` in memory.
+///
+/// # Errors
+/// As [`values_of`].
+pub fn values_within(
+    scan: &WindowScan,
+    rows: &Range<u64>,
+    (chunks, held): (&[Bytes], &[Arc<HeldValues>]),
+    failures: &Arc<[RowError]>,
+) -> Result<Arc<LoadedLookup>, WindowError> {
+    let (_, batches) = decode_messages(&[&[ChunkCodec::new(&scan.types)?.header.into()], chunks].concat())?;
+    let decoded = batches.chunks(1).map(NumberedRows::new).collect::<Result<Vec<_>, _>>()?;
+    let held = held.iter().flat_map(|values| values.within(value_keys(scan, rows)));
+    let values = window_values(&scan.types, &Vec::from_iter(decoded.iter().flatten().chain(held)), rows);
+    Ok(Arc::new(LoadedLookup::from_window_values(scan.lookup.clone(), values).with_failures(Arc::clone(failures))))
 }

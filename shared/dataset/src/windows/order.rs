@@ -1,5 +1,6 @@
 //! Holds and sorts a partition's rows in memory, so that a scan can read them in an order other than the input order.
 
+use crate::sort::{KeyList, estimated_bytes};
 use arrow_array::{Int64Array, RecordBatch};
 use arrow_row::Rows;
 use arrow_schema::ArrowError;
@@ -7,17 +8,8 @@ use arrow_select::interleave::interleave_record_batch;
 
 /// The number of rows in a batch of the sorted partition.
 const SORTED_BATCH_ROWS: usize = 16_384;
-/// The number of leading bytes of a sort key that are copied into the row's [`OrderEntry`].
-const PREFIX_BYTES: usize = 16;
-
-/// A row's sort key prefix and its position in the input. Comparing entries gives the stable sort order, unless two
-/// keys differ only beyond their prefixes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct OrderEntry {
-    prefix: (u64, u64),
-    batch: u32,
-    row: u32,
-}
+/// The memory that sorting takes for each row, apart from its key.
+const SORT_BYTES: usize = 32;
 
 /// The batches of a partition, each with the sort keys of its rows.
 #[derive(Default)]
@@ -27,10 +19,10 @@ pub(super) struct UnsortedPartition {
 }
 
 impl UnsortedPartition {
-    /// Adds a batch with its sort keys. `bytes` is the batch's size in memory.
-    pub(super) fn push(&mut self, batch: RecordBatch, keys: Rows, bytes: usize) {
+    /// Adds a batch with its sort keys.
+    pub(super) fn push(&mut self, batch: RecordBatch, keys: Rows) {
         // Count the sort's memory now, so that an oversized partition fails before that memory is allocated.
-        self.bytes += bytes + keys.size() + batch.num_rows() * (size_of::<OrderEntry>() + size_of::<u64>());
+        self.bytes += estimated_bytes(batch.columns()) + keys.size() + batch.num_rows() * SORT_BYTES;
         self.batches.push((batch, keys));
     }
 
@@ -44,44 +36,29 @@ impl UnsortedPartition {
         if is_reversed {
             self.batches.reverse();
         }
-        let (batches, keys): (Vec<_>, Vec<_>) = self.batches.into_iter().unzip();
-        let mut entries = Vec::with_capacity(keys.iter().map(Rows::num_rows).sum());
-        let mut has_long_keys = false;
-        for (keys, batch) in keys.iter().zip(0..) {
-            for (key, row) in keys.iter().zip(0..) {
-                let (mut prefix, length) = ([0; PREFIX_BYTES], key.data().len().min(PREFIX_BYTES));
-                prefix[..length].copy_from_slice(&key.data()[..length]);
-                has_long_keys |= key.data().len() > PREFIX_BYTES;
-                let prefix = u128::from_be_bytes(prefix);
-                entries.push(OrderEntry { prefix: ((prefix >> 64) as u64, prefix as u64), batch, row });
-            }
+        let (mut batches, mut keys, mut starts) = (Vec::new(), KeyList::default(), vec![0]);
+        for (batch, own) in self.batches {
+            keys.extend(&own);
+            starts.push(starts[batches.len()] + batch.num_rows());
+            batches.push(batch);
         }
-        let key = |entry: &OrderEntry| keys[entry.batch as usize].row(entry.row as usize);
-        if has_long_keys {
-            entries.sort_unstable_by(|a, b| a.prefix.cmp(&b.prefix).then_with(|| key(a).cmp(&key(b))).then(a.cmp(b)));
-        } else {
-            entries.sort_unstable();
-        }
-        let mut positions = Vec::from_iter(batches.iter().map(|batch| vec![0; batch.num_rows()]));
-        let mut ties: Vec<i64> = Vec::with_capacity(entries.len());
-        for (position, entry) in entries.iter().enumerate() {
-            positions[entry.batch as usize][entry.row as usize] = position;
-            let is_tied = |before: &usize| {
-                entries[*before].prefix == entry.prefix && (!has_long_keys || key(&entries[*before]) == key(entry))
-            };
-            ties.push(position.checked_sub(1).filter(is_tied).map_or(position as i64, |before| ties[before]));
-        }
-        SortedPartition { batches, entries, ties: ties.into(), positions, bytes: self.bytes }
+        let (order, ties) = keys.order_with_ties();
+        let mut positions = vec![0; order.len()];
+        order.iter().zip(0..).for_each(|(row, position)| positions[*row as usize] = position);
+        SortedPartition { batches, starts, order, ties: ties.into(), positions, bytes: self.bytes }
     }
 }
 
 pub(super) struct SortedPartition {
     batches: Vec<RecordBatch>,
-    entries: Vec<OrderEntry>,
+    /// The index of each batch's first row among all rows, and then their number.
+    starts: Vec<usize>,
+    /// The indexes of the rows in sorted order.
+    order: Vec<u32>,
     /// For each row in sorted order, the sorted position of the first row with the same key.
     ties: Int64Array,
-    /// For each row of each input batch, the row's position in sorted order.
-    positions: Vec<Vec<usize>>,
+    /// For each row in input order, the row's position in sorted order.
+    positions: Vec<u32>,
     bytes: usize,
 }
 
@@ -97,22 +74,26 @@ impl SortedPartition {
 
     /// Returns the number of batches in sorted order.
     pub(super) fn sorted_batches(&self) -> usize {
-        self.entries.len().div_ceil(SORTED_BATCH_ROWS)
+        self.order.len().div_ceil(SORTED_BATCH_ROWS)
     }
 
     /// Returns the sorted batch at `index`, and a number for each of its rows that is equal for rows with the same sort
     /// key.
     pub(super) fn sorted_batch(&self, index: usize) -> Result<(RecordBatch, Int64Array), ArrowError> {
         let first = index * SORTED_BATCH_ROWS;
-        let entries = self.entries[first..].iter().take(SORTED_BATCH_ROWS);
-        let rows = Vec::from_iter(entries.map(|entry| (entry.batch as usize, entry.row as usize)));
+        let locate = |row: &u32| {
+            let batch = self.starts.partition_point(|start| *start <= *row as usize) - 1;
+            (batch, *row as usize - self.starts[batch])
+        };
+        let rows = Vec::from_iter(self.order[first..].iter().take(SORTED_BATCH_ROWS).map(locate));
         Ok((interleave_record_batch(&Vec::from_iter(&self.batches), &rows)?, self.ties.slice(first, rows.len())))
     }
 
     /// Gathers the computed values for the input batch at `index`, in input order. `values` holds the computed values
     /// of each sorted batch.
     pub(super) fn in_input_order(&self, values: &[RecordBatch], index: usize) -> Result<RecordBatch, ArrowError> {
-        let rows = self.positions[index].iter().map(|at| (at / SORTED_BATCH_ROWS, at % SORTED_BATCH_ROWS));
+        let positions = self.positions[self.starts[index]..self.starts[index + 1]].iter().map(|at| *at as usize);
+        let rows = positions.map(|at| (at / SORTED_BATCH_ROWS, at % SORTED_BATCH_ROWS));
         interleave_record_batch(&Vec::from_iter(values), &Vec::from_iter(rows))
     }
 }

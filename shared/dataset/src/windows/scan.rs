@@ -4,33 +4,42 @@
 //! aggregates. A scan in any other order holds the rows in memory and sorts them.
 
 use super::aggregate::AggregateState;
+use super::groups::ScanGroups;
+use super::held::{HeldArguments, HeldValues};
+use super::numbered::NumberedRows;
 use super::order::{SortedPartition, UnsortedPartition};
 use super::state::CallState;
-use super::{ChunkCodec, KeyedChunks, WindowError, group_keys, key_column, key_rows, span_rows};
+use super::{ChunkCodec, KeyedChunks, WindowError, key_column, key_rows, span_rows};
 use crate::encode::decode_arrow;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::ArrowError;
 use arrow_select::take::take;
-use foldhash::quality::RandomState;
+use quipu_calc::budget::ByteBudget;
 use quipu_calc::windows::{WindowPass, WindowScan};
-use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The memory overhead in bytes of one group in the hash table, excluding the group's key.
-const GROUP_BYTES: usize = 64;
+/// The arguments that one shard has for a scan.
+#[derive(Clone, Copy)]
+pub enum ScanInput<'a> {
+    /// The chunk of a partition.
+    Encoded(&'a [u8]),
+    /// The rows of the partition with this number, or of all partitions.
+    Held(&'a HeldArguments, Option<u64>),
+}
 
-/// A callback that receives each chunk of window function arguments.
-pub type ChunkSink<'a, E> = &'a mut dyn FnMut(&[u8]) -> Result<(), E>;
+/// A callback that receives the window function arguments of each shard.
+pub type ChunkSink<'a, E> = &'a mut dyn FnMut(ScanInput<'_>) -> Result<(), E>;
 
 /// Computes the window function results for the rows of one partition.
 pub struct PartitionScan<'a> {
     scan: &'a WindowScan,
     arguments: ChunkCodec,
     values: ChunkCodec,
-    groups: HashMap<Box<[u8]>, usize, RandomState>,
-    group_bytes: usize,
+    /// The values so far, if they are kept in memory instead of being encoded.
+    held: Option<HeldValues>,
+    groups: ScanGroups,
     /// The states of running functions, such as `cumsum`. A scan has either `running` states or `aggregates`, never
     /// both.
     running: Vec<CallState<'a>>,
@@ -51,7 +60,14 @@ impl<'a> PartitionScan<'a> {
             }
         }
         let (arguments, values) = (ChunkCodec::new(&types)?, ChunkCodec::new(&scan.types)?);
-        Ok(Self { scan, arguments, values, groups: HashMap::default(), group_bytes: 0, running, aggregates })
+        Ok(Self { scan, arguments, values, held: None, groups: ScanGroups::default(), running, aggregates })
+    }
+
+    /// Makes [`Self::run`] return the values instead of writing chunks, provided that all of them fit in `budget`.
+    #[must_use]
+    pub fn holding(self, budget: Option<&Arc<ByteBudget>>) -> Self {
+        let charge = budget.and_then(|budget| budget.charge(0).ok());
+        Self { held: charge.map(|charge| HeldValues { spans: Vec::new(), charge }), ..self }
     }
 
     /// Runs the scan. `read` is called once per pass, and must feed its callback this partition's chunk from every
@@ -64,7 +80,7 @@ impl<'a> PartitionScan<'a> {
         mut self,
         read: &dyn Fn(ChunkSink<'_, E>) -> Result<(), E>,
         write: &mut dyn FnMut(KeyedChunks, u64) -> Result<(), E>,
-    ) -> Result<(), E> {
+    ) -> Result<Option<HeldValues>, E> {
         if self.scan.order.is_empty() {
             while self.is_aggregating() {
                 read(&mut |chunk| {
@@ -73,7 +89,8 @@ impl<'a> PartitionScan<'a> {
                 })?;
                 self.end_pass()?;
             }
-            return read(&mut |chunk| write(self.push(chunk)?, self.memory_bytes()));
+            read(&mut |chunk| write(self.stream(chunk)?, self.memory_bytes()))?;
+            return Ok(self.into_held());
         }
         let mut rows = UnsortedPartition::default();
         read(&mut |chunk| {
@@ -100,18 +117,48 @@ impl<'a> PartitionScan<'a> {
             values.reverse();
         }
         (0..rows.input_batches())
-            .try_for_each(|index| write(self.restore(&rows, &values, index)?, self.memory_bytes() + held as u64))
+            .try_for_each(|index| write(self.restore(&rows, &values, index)?, self.memory_bytes() + held as u64))?;
+        Ok(self.into_held())
+    }
+
+    fn into_held(self) -> Option<HeldValues> {
+        let mut held = self.held?;
+        held.spans.sort_by_key(|(key, _)| *key);
+        Some(held)
     }
 
     /// Returns the approximate memory in bytes of the scan's groups and their states.
     pub fn memory_bytes(&self) -> u64 {
         let running = self.running.iter().map(CallState::memory_bytes);
         let states: usize = running.chain(self.aggregates.iter().map(AggregateState::memory_bytes)).sum();
-        (self.group_bytes + states) as u64
+        (self.groups.memory_bytes() + states) as u64
     }
 
-    fn decode(&self, chunk: &[u8]) -> Result<Option<RecordBatch>, WindowError> {
-        Ok(decode_arrow([&self.arguments.header, chunk].concat())?.1.pop())
+    fn decode(&self, input: ScanInput<'_>) -> Result<Option<RecordBatch>, WindowError> {
+        Ok(match input {
+            ScanInput::Encoded(chunk) => decode_arrow([&self.arguments.header, chunk].concat())?.1.pop(),
+            ScanInput::Held(arguments, partition) => {
+                Some(arguments.batch(self.scan, partition)?).filter(|batch| batch.num_rows() > 0)
+            }
+        })
+    }
+
+    /// Keeps the values of a span in memory, or appends them to `chunks`, after any that were kept so far.
+    fn emit(&mut self, key: u64, values: RecordBatch, chunks: &mut KeyedChunks) -> Result<(), WindowError> {
+        let Some(held) = &mut self.held else {
+            chunks.push((key, self.values.encode(&values)?));
+            return Ok(());
+        };
+        let Some(rows) = NumberedRows::new(&[values])? else { return Ok(()) };
+        let is_full = held.charge.grow(rows.memory_bytes() as u64).is_err();
+        held.spans.push((key, rows));
+        if is_full && let Some(held) = self.held.take() {
+            let columns = Vec::from_iter(0..self.scan.types.fields().len());
+            for (key, rows) in held.spans {
+                self.emit(key, rows.batch(&columns, None)?, chunks)?;
+            }
+        }
+        Ok(())
     }
 
     /// Processes this partition's chunk from the next shard, in the scan's direction, and returns the result chunks for
@@ -124,21 +171,26 @@ impl<'a> PartitionScan<'a> {
         if !self.scan.order.is_empty() || self.is_aggregating() {
             return Err(ArrowError::InvalidArgumentError("this scan needs all rows before it has values".into()).into());
         }
+        self.stream(ScanInput::Encoded(chunk))
+    }
+
+    fn stream(&mut self, chunk: ScanInput<'_>) -> Result<KeyedChunks, WindowError> {
         let mut spans = self.decode(chunk)?.map(|batch| self.spans(&batch)).unwrap_or_default();
         if self.scan.is_reversed {
             spans.reverse();
         }
-        let encode = |(key, rows): &(u64, RecordBatch)| {
-            let values = self.compute(rows, rows.column(0))?;
-            Ok((*key, self.values.encode(&values)?))
-        };
-        spans.iter().map(encode).collect()
+        let mut chunks = Vec::new();
+        for (key, rows) in spans {
+            let values = self.compute(&rows, rows.column(0))?;
+            self.emit(key, values, &mut chunks)?;
+        }
+        Ok(chunks)
     }
 
-    fn hold(&self, chunk: &[u8], rows: &mut UnsortedPartition) -> Result<(), WindowError> {
+    fn hold(&self, chunk: ScanInput<'_>, rows: &mut UnsortedPartition) -> Result<(), WindowError> {
         if let Some(batch) = self.decode(chunk)? {
             let keys = key_rows(self.scan, &batch, &self.scan.order)?;
-            rows.push(batch, keys, chunk.len());
+            rows.push(batch, keys);
         }
         Ok(())
     }
@@ -158,8 +210,11 @@ impl<'a> PartitionScan<'a> {
         values: &[RecordBatch],
         index: usize,
     ) -> Result<KeyedChunks, WindowError> {
-        let spans = self.spans(&rows.in_input_order(values, index)?);
-        spans.iter().map(|(key, values)| Ok((*key, self.values.encode(values)?))).collect()
+        let mut chunks = Vec::new();
+        for (key, values) in self.spans(&rows.in_input_order(values, index)?) {
+            self.emit(key, values, &mut chunks)?;
+        }
+        Ok(chunks)
     }
 
     /// Splits a batch, whose rows are in input order, into one slice for each result chunk key.
@@ -180,7 +235,7 @@ impl<'a> PartitionScan<'a> {
     }
 
     fn aggregate(&mut self, batch: &RecordBatch) -> Result<(), WindowError> {
-        let members = Vec::from_iter(self.groups_of(batch)?.into_iter().map(|group| group as u32));
+        let members = self.groups.numbers(self.scan, batch)?;
         for (state, values) in self.aggregates.iter_mut().zip(&self.scan.values) {
             let argument = |index| {
                 if state.compares() { key_column(self.scan, batch, index) } else { Arc::clone(batch.column(index)) }
@@ -199,14 +254,18 @@ impl<'a> PartitionScan<'a> {
     /// Computes the window function results for `batch`, the scan's next rows. `ties` has equal numbers for rows with
     /// the same sort key.
     fn compute(&mut self, batch: &RecordBatch, ties: &ArrayRef) -> Result<RecordBatch, WindowError> {
-        let groups = self.groups_of(batch)?;
+        let groups = UInt32Array::from(self.groups.numbers(self.scan, batch)?);
         let (mut columns, mut overflows) = (vec![Arc::clone(batch.column(0))], Vec::new());
         for values in self.aggregates.iter().filter_map(AggregateState::values) {
-            columns.push(take(values, &UInt32Array::from_iter_values(groups.iter().map(|group| *group as u32)), None)?);
+            columns.push(take(values, &groups, None)?);
         }
         for (index, state) in self.running.iter_mut().enumerate() {
             let arguments = self.scan.values[index].clone().next().map_or(ties, |column| batch.column(column));
-            match state.compute(arguments, &groups, self.scan.types.field(1 + index).data_type())? {
+            match state.compute(
+                arguments,
+                (groups.values(), self.groups.len()),
+                self.scan.types.field(1 + index).data_type(),
+            )? {
                 Ok(values) => columns.push(values),
                 Err(row) => overflows.push((row, &self.scan.calls[index].text)),
             }
@@ -216,21 +275,5 @@ impl<'a> PartitionScan<'a> {
             return Err(WindowError::Overflow(call.clone(), batch.column(0).as_primitive::<Int64Type>().value(index)));
         }
         Ok(RecordBatch::try_new(Arc::clone(&self.scan.types), columns)?)
-    }
-
-    /// Returns the group index of each row, adding any new groups.
-    fn groups_of(&mut self, batch: &RecordBatch) -> Result<Vec<usize>, WindowError> {
-        Ok(match group_keys(self.scan, batch)? {
-            Some(keys) => keys.iter().map(|key| self.group_of(key.data())).collect(),
-            None => vec![self.group_of(&[]); batch.num_rows()],
-        })
-    }
-
-    fn group_of(&mut self, key: &[u8]) -> usize {
-        self.groups.get(key).copied().unwrap_or_else(|| {
-            self.group_bytes += GROUP_BYTES + key.len();
-            self.groups.insert(key.into(), self.groups.len());
-            self.groups.len() - 1
-        })
     }
 }

@@ -1,226 +1,141 @@
-//! The running state of one call of a window function, for each group.
+//! The running state of one call of a window function: converts Arrow arrays for the kernel of their type.
 
+use super::kernels::{Folded, GroupRank, OVERFLOWED, RunningKernel, ranks};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Date32Type, Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
-use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, BooleanArray, Float64Array, PrimitiveArray, StringArray};
+use arrow_array::{
+    Array, ArrayRef, ArrowPrimitiveType, BooleanArray, Float64Array, Int64Array, PrimitiveArray, StringArray,
+};
+use arrow_buffer::{BooleanBuffer, NullBuffer};
 use arrow_schema::{ArrowError, DataType};
 use quipu_calc::Decimal;
 use quipu_calc::windows::{WindowCall, WindowFunction};
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A window function's argument or result, of any column type. Booleans, dates and unscaled decimals are stored as
-/// `Int`.
-#[derive(Clone, Debug, Default, PartialEq, PartialOrd)]
-enum WindowValue {
-    #[default]
-    Null,
-    Int(i128),
-    Float(f64),
-    Text(Rc<str>),
-    Overflow,
-}
-
-use WindowValue::{Float, Int, Null, Overflow, Text};
-
-impl WindowValue {
-    fn text_bytes(&self) -> usize {
-        if let Text(text) = self { text.len() } else { 0 }
-    }
-
-    fn is_nan(&self) -> bool {
-        matches!(self, Float(value) if value.is_nan())
-    }
-}
-
-/// The aggregate of a range of consecutive values, and the number of non-null values in the range.
-type Folded = (WindowValue, u64);
-
-/// The sliding-window state of one group, using van Herk's method. The group's rows are cut into chunks as long as the
-/// window, so each window is the end of one chunk followed by the start of the next. Values are never subtracted, so a
-/// huge or infinite value affects only the windows that contain it.
-#[derive(Default)]
-struct GroupWindow {
-    prefix: Folded,
-    /// A ring buffer as long as the window. Entries before `position` hold the current chunk's values. Each later entry
-    /// holds the aggregate of the previous chunk from that index to its end; for `lag` and `lead`, it holds just the
-    /// previous chunk's value.
-    ring: Vec<Folded>,
-    /// The index in `ring` for the next value. `rank` and `dense_rank` use this field for the last row's rank instead.
-    position: usize,
-}
-
+/// A call uses one of the states, depending on its function and the type of its argument.
 pub(super) struct CallState<'a> {
     call: &'a WindowCall,
-    groups: Vec<GroupWindow>,
-    /// The total number of entries in the ring buffers of all groups. `capacity` is the total capacity of those
-    /// buffers.
-    held: usize,
-    capacity: usize,
-    /// The number of values seen so far and their total text length. Their ratio estimates the size of each buffered
-    /// value.
+    ranks: Vec<GroupRank>,
+    floats: RunningKernel<f64>,
+    ints: RunningKernel<i128>,
+    texts: RunningKernel<Option<Rc<str>>>,
+    /// The number of texts seen so far and their total length. Their ratio estimates the size of each buffered text.
     seen: (usize, usize),
 }
 
 impl<'a> CallState<'a> {
     pub(super) fn new(call: &'a WindowCall) -> Self {
-        Self { call, groups: Vec::new(), held: 0, capacity: 0, seen: (0, 0) }
+        let (ranks, floats, ints, texts, seen) = Default::default();
+        Self { call, ranks, floats, ints, texts, seen }
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        let texts = (self.held + self.groups.len()) * (self.seen.1 / self.seen.0.max(1));
-        size_of_val(&*self.groups) + self.capacity * size_of::<Folded>() + texts
+        let texts = self.texts.memory_bytes(self.seen.1 / self.seen.0.max(1));
+        size_of_val(&*self.ranks) + self.floats.memory_bytes(0) + self.ints.memory_bytes(0) + texts
     }
 
-    /// Computes the call's results for the next rows, given each row's argument and group. The inner `Err` holds the
-    /// index of the first row that overflows.
+    /// Computes the call's results for the next rows, given each row's argument and group, and the total `count` of
+    /// groups. The inner `Err` holds the index of the first row that overflows.
     ///
-    /// For `rank` and `dense_rank`, `arguments` are numbers that are equal for rows with the same sort key.
+    /// For a function that counts rows, `arguments` are numbers that are equal for rows with the same sort key.
     pub(super) fn compute(
         &mut self,
         arguments: &ArrayRef,
-        groups: &[usize],
+        (groups, count): (&[u32], usize),
         ty: &DataType,
     ) -> Result<Result<ArrayRef, usize>, ArrowError> {
-        let mut values = values_in(arguments)?;
-        self.seen =
-            (self.seen.0 + values.len(), self.seen.1 + values.iter().map(WindowValue::text_bytes).sum::<usize>());
-        let count = groups.iter().max().map_or(0, |last| last + 1);
-        self.groups.resize_with(self.groups.len().max(count), GroupWindow::default);
-        let scale = if let DataType::Decimal128(_, scale) = arguments.data_type() { scale.unsigned_abs() } else { 0 };
-        let (function, unit) = (self.call.function, 10_u128.pow(scale.into()) as f64);
-        for step in 0..values.len() {
-            let row = if function == WindowFunction::Lead { values.len() - 1 - step } else { step };
-            values[row] = match (function, self.advance(groups[row], std::mem::take(&mut values[row]))) {
-                (WindowFunction::Unique, (_, count)) => Int((count == 1).into()),
-                (WindowFunction::Mean, (Int(sum), count)) => Float(sum as f64 / (unit * count as f64)),
-                (WindowFunction::Mean, (Float(sum), count)) => Float(sum / count as f64),
-                (_, (value, _)) => value,
-            };
-        }
-        let fits = |value: &WindowValue| match (value, ty) {
-            (Int(value), DataType::Int64) => i64::try_from(*value).is_ok(),
-            (Int(units), DataType::Decimal128(..)) => Decimal::new(*units, scale).is_some(),
-            _ => !matches!(value, Overflow),
-        };
-        Ok(values.iter().position(|value| !fits(value)).map_or_else(|| Ok(array_of(&values, ty)), Err))
-    }
-
-    /// Adds the next value of `group`, and returns the aggregate of the window that ends at this value.
-    #[inline]
-    fn advance(&mut self, group: usize, value: WindowValue) -> Folded {
-        let WindowCall { function, rows, .. } = *self.call;
-        let GroupWindow { prefix, ring, position } = &mut self.groups[group];
-        match function {
-            WindowFunction::RowNumber | WindowFunction::Unique => {
-                prefix.1 += 1;
-                return (Int(prefix.1.into()), prefix.1);
-            }
-            WindowFunction::Rank | WindowFunction::DenseRank => {
-                prefix.1 += 1;
-                if prefix.0 != value {
-                    *position = if function == WindowFunction::Rank { prefix.1 as usize } else { *position + 1 };
-                    prefix.0 = value;
+        use WindowFunction::{DenseRank, Mean, Rank, RowNumber, Sum, Unique};
+        Ok(Ok(match (self.call.function, arguments.data_type()) {
+            (function @ (RowNumber | Unique | Rank | DenseRank), _) => {
+                self.ranks.resize(count, GroupRank::default());
+                let ranks = ranks(function, &mut self.ranks, arguments.as_primitive::<Int64Type>().values(), groups);
+                if function == Unique {
+                    Arc::new(BooleanArray::from(BooleanBuffer::collect_bool(ranks.len(), |row| ranks[row] == 1)))
+                } else {
+                    Arc::new(Int64Array::from(ranks))
                 }
-                return (Int(*position as i128), prefix.1);
             }
-            _ => {}
-        }
-        let is_shift = matches!(function, WindowFunction::Lag | WindowFunction::Lead);
-        let count = u64::from(!matches!(value, Null));
-        let value = (value, count);
-        if !is_shift {
-            *prefix = combine(function, prefix, &value);
-        }
-        match rows {
-            0 => return value,
-            usize::MAX => return prefix.clone(),
-            _ => {}
-        }
-        if *position == ring.len() {
-            if ring.len() == ring.capacity() {
-                ring.reserve_exact(ring.len().clamp(1, rows - ring.len()));
-                self.capacity += ring.capacity() - ring.len();
+            (Sum, DataType::Float64) if self.call.rows == usize::MAX && arguments.null_count() == 0 => {
+                let values = arguments.as_primitive::<Float64Type>().values();
+                Arc::new(Float64Array::from(self.floats.sums(values, groups, count)))
             }
-            ring.push(Folded::default());
-            self.held += 1;
-        }
-        let shifted = std::mem::replace(&mut ring[*position], value);
-        *position = if *position + 1 == rows { 0 } else { *position + 1 };
-        if is_shift {
-            return shifted;
-        }
-        if *position > 0 {
-            return ring.get(*position).map_or_else(|| prefix.clone(), |suffix| combine(function, suffix, prefix));
-        }
-        for later in (2..rows).rev() {
-            ring[later - 1] = combine(function, &ring[later - 1], &ring[later]);
-        }
-        std::mem::take(prefix)
+            (function, DataType::Float64) => {
+                let mut values = folded::<Float64Type, f64>(arguments);
+                self.floats.run(self.call, &mut values, groups, count);
+                if function == Mean {
+                    values.iter_mut().for_each(|(sum, count)| *sum /= (*count).max(1) as f64);
+                }
+                array_of::<Float64Type, _>(&values, ty, |(value, _)| *value)
+            }
+            (_, DataType::Utf8) => {
+                let texts = arguments.as_string::<i32>();
+                self.seen =
+                    (self.seen.0 + texts.len(), self.seen.1 + texts.iter().flatten().map(str::len).sum::<usize>());
+                let mut values = Vec::from_iter(texts.iter().map(|text| (text.map(Rc::from), text.is_some().into())));
+                self.texts.run(self.call, &mut values, groups, count);
+                Arc::new(StringArray::from_iter(values.into_iter().map(|(text, _)| text)))
+            }
+            (_, given) => {
+                let mut values = folded_ints(arguments)?;
+                self.ints.run(self.call, &mut values, groups, count);
+                let scale = if let DataType::Decimal128(_, scale) = given { scale.unsigned_abs() } else { 0 };
+                return Ok(array_of_ints(&values, scale, ty));
+            }
+        }))
     }
 }
 
-/// Combines the aggregates of two consecutive ranges of rows. A minimum or maximum is NaN if either value is, as in
-/// `min` and `max`. Of two equal values, the earlier one is kept.
-#[inline]
-fn combine(function: WindowFunction, earlier: &Folded, later: &Folded) -> Folded {
-    let value = match (function, &earlier.0, &later.0) {
-        (_, Null, only) | (_, only, Null) => only.clone(),
-        (WindowFunction::FillForward, _, new) => new.clone(),
-        (WindowFunction::Min | WindowFunction::Max, old, new) => {
-            let is_beyond = if function == WindowFunction::Min { new < old } else { new > old };
-            if is_beyond || (new.is_nan() && !old.is_nan()) { new.clone() } else { old.clone() }
-        }
-        (_, Float(first), Float(second)) => Float(first + second),
-        (_, Int(first), Int(second)) => first.checked_add(*second).map_or(Overflow, Int),
-        _ => Overflow,
-    };
-    (value, earlier.1 + later.1)
+fn folded<A: ArrowPrimitiveType, T: Default + From<A::Native>>(array: &ArrayRef) -> Vec<Folded<T>> {
+    let mut values = Vec::from_iter(array.as_primitive::<A>().values().iter().map(|value| (T::from(*value), 1)));
+    if let Some(valid) = array.nulls() {
+        (!valid.inner()).set_indices().for_each(|row| values[row] = Folded::default());
+    }
+    values
 }
 
-fn values_in(array: &ArrayRef) -> Result<Vec<WindowValue>, ArrowError> {
-    fn ints(values: &[impl Copy + Into<i128>]) -> Vec<WindowValue> {
-        values.iter().map(|value| Int((*value).into())).collect()
-    }
-    let mut values = match array.data_type() {
-        DataType::Int64 => ints(array.as_primitive::<Int64Type>().values()),
-        DataType::Date32 => ints(array.as_primitive::<Date32Type>().values()),
-        DataType::Timestamp(..) => ints(array.as_primitive::<TimestampMicrosecondType>().values()),
-        DataType::Decimal128(..) => ints(array.as_primitive::<Decimal128Type>().values()),
-        DataType::Boolean => array.as_boolean().values().iter().map(|value| Int(value.into())).collect(),
-        DataType::Float64 => array.as_primitive::<Float64Type>().values().iter().copied().map(Float).collect(),
-        DataType::Utf8 => {
-            array.as_string::<i32>().iter().map(|text| text.map_or(Null, |text| Text(text.into()))).collect()
-        }
+fn folded_ints(array: &ArrayRef) -> Result<Vec<Folded<i128>>, ArrowError> {
+    Ok(match array.data_type() {
+        DataType::Int64 => folded::<Int64Type, _>(array),
+        DataType::Date32 => folded::<Date32Type, _>(array),
+        DataType::Timestamp(..) => folded::<TimestampMicrosecondType, _>(array),
+        DataType::Decimal128(..) => folded::<Decimal128Type, _>(array),
+        DataType::Boolean => array.as_boolean().iter().map(|own| own.map_or((0, 0), |own| (own.into(), 1))).collect(),
         other => return Err(ArrowError::SchemaError(format!("no formula has the type {other}"))),
-    };
-    if let Some(nulls) = array.nulls() {
-        values.iter_mut().zip(nulls).filter(|(_, is_valid)| !is_valid).for_each(|(value, _)| *value = Null);
-    }
-    Ok(values)
+    })
 }
 
-/// Converts `values` to an Arrow array. They must all fit the type `ty`.
-fn array_of(values: &[WindowValue], ty: &DataType) -> ArrayRef {
-    fn int(value: &WindowValue) -> Option<i128> {
-        if let Int(value) = value { Some(*value) } else { None }
+fn array_of<A: ArrowPrimitiveType, T>(
+    values: &[Folded<T>],
+    ty: &DataType,
+    native: impl Fn(&Folded<T>) -> A::Native,
+) -> ArrayRef {
+    let valid = || NullBuffer::new(BooleanBuffer::collect_bool(values.len(), |row| values[row].1 > 0));
+    let valid = values.iter().any(|(_, count)| *count == 0).then(valid);
+    Arc::new(PrimitiveArray::<A>::new(values.iter().map(native).collect(), valid).with_data_type(ty.clone()))
+}
+
+/// Converts aggregates of ints with this `scale` to the type `ty`, which is float for a mean. Returns the index of the
+/// first value that does not fit, if any.
+fn array_of_ints(values: &[Folded<i128>], scale: u8, ty: &DataType) -> Result<ArrayRef, usize> {
+    let overflows = |(value, count): &Folded<i128>| match ty {
+        _ if *count == OVERFLOWED => true,
+        DataType::Int64 => i64::try_from(*value).is_err(),
+        DataType::Decimal128(..) => Decimal::new(*value, scale).is_none(),
+        _ => false,
+    };
+    if let Some(row) = values.iter().position(overflows) {
+        return Err(row);
     }
-    fn ints<T: ArrowPrimitiveType<Native: TryFrom<i128>>>(values: &[WindowValue], ty: &DataType) -> ArrayRef {
-        let native = |value| int(value).and_then(|value| value.try_into().ok()).unwrap_or_default();
-        let nulls = values.iter().any(|value| matches!(value, Null));
-        let nulls = nulls.then(|| values.iter().map(|value| !matches!(value, Null)).collect());
-        Arc::new(PrimitiveArray::<T>::new(values.iter().map(native).collect(), nulls).with_data_type(ty.clone()))
-    }
-    let float = |value: &WindowValue| if let Float(value) = value { Some(*value) } else { None };
-    match ty {
-        DataType::Int64 => ints::<Int64Type>(values, ty),
-        DataType::Date32 => ints::<Date32Type>(values, ty),
-        DataType::Timestamp(..) => ints::<TimestampMicrosecondType>(values, ty),
-        DataType::Decimal128(..) => ints::<Decimal128Type>(values, ty),
-        DataType::Boolean => Arc::new(values.iter().map(|value| Some(int(value)? != 0)).collect::<BooleanArray>()),
-        DataType::Float64 => Arc::new(values.iter().map(float).collect::<Float64Array>()),
-        _ => Arc::new(StringArray::from_iter(
-            values.iter().map(|value| if let Text(text) = value { Some(text) } else { None }),
-        )),
-    }
+    let unit = 10_u128.pow(scale.into()) as f64;
+    Ok(match ty {
+        DataType::Int64 => array_of::<Int64Type, _>(values, ty, |(value, _)| *value as i64),
+        DataType::Date32 => array_of::<Date32Type, _>(values, ty, |(value, _)| *value as i32),
+        DataType::Timestamp(..) => array_of::<TimestampMicrosecondType, _>(values, ty, |(value, _)| *value as i64),
+        DataType::Decimal128(..) => array_of::<Decimal128Type, _>(values, ty, |(value, _)| *value),
+        DataType::Boolean => {
+            Arc::new(BooleanArray::from_iter(values.iter().map(|(value, count)| (*count > 0).then_some(*value != 0))))
+        }
+        _ => array_of::<Float64Type, _>(values, ty, |(sum, count)| *sum as f64 / (unit * (*count).max(1) as f64)),
+    })
 }

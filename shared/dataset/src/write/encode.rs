@@ -1,6 +1,7 @@
 //! Streaming encoders that turn the results of a job into one file: joined Parquet or Arrow, a JSON array, compressed text.
 
 use crate::encode_error::EncodeError;
+use bytes::Bytes;
 use quipu_calc::render::{IpcJoiner, ParquetJoiner};
 use quipu_calc::table::TableError;
 use quipu_calc::table::columnar::Codec;
@@ -10,6 +11,11 @@ use std::io::{self, Write};
 pub trait Encoder: Send {
     /// Encodes the next chunk.
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()>;
+
+    /// Like [`Self::push`], but the encoder may keep `bytes` instead of copying them.
+    fn push_shared(&mut self, bytes: Bytes, out: &mut dyn Write) -> io::Result<()> {
+        self.push(&bytes, out)
+    }
     /// Writes any buffered data, followed by the end of the output.
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()>;
 }

@@ -12,7 +12,7 @@ use arrow_array::{
     Array, ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray,
     TimestampMicrosecondArray,
 };
-use arrow_buffer::NullBuffer;
+use arrow_buffer::{BooleanBuffer, NullBuffer};
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
 use arrow_select::filter::FilterBuilder;
 use quipu_columnar::output_types;
@@ -166,17 +166,49 @@ impl OutputColumns {
         &self.schema
     }
 
+    /// Returns the index in a block or batch of the input that column `index` holds, or `None` if it is computed.
+    pub fn input_of(&self, index: usize) -> Option<usize> {
+        if let OutputCell::Input(input) = self.layout.cells()[index] { Some(input) } else { None }
+    }
+
+    /// Returns the states of a block's rows. The output omits those that are [`RowState::Hole`].
+    pub fn states<'v>(&self, values: &'v [Values]) -> &'v [RowState] {
+        self.layout.states(values)
+    }
+
+    /// Builds column `index` for all rows of a block, including those that the output omits.
+    ///
+    /// # Errors
+    /// The block does not have the column, or a value does not fit its type.
+    pub fn column(&self, index: usize, block: &Block, values: &[Values]) -> Result<ArrayRef, ArrowError> {
+        match self.layout.cells()[index] {
+            OutputCell::Input(input) => {
+                input_array(block, input, self.schema.field(index).data_type()).ok_or_else(missing)?
+            }
+            OutputCell::Computed(formula) => {
+                let earlier = (0..index).filter(|other| self.input_of(*other).is_none()).count();
+                self.results[earlier].array(&values[formula])
+            }
+        }
+    }
+
+    /// Returns whether all computed values of a block fit the types of their columns.
+    pub fn accepts(&self, values: &[Values]) -> bool {
+        self.layout.formulas().zip(&self.results).all(|(formula, result)| match (result, &values[formula].column) {
+            (ResultColumn::Text, _) | (ResultColumn::Int, Column::Int(_)) | (ResultColumn::Float, Column::Float(_)) => {
+                true
+            }
+            _ => result.array(&values[formula]).is_ok(),
+        })
+    }
+
     /// Builds the output rows from a block that holds every input of the output. `values` has the results of each
     /// formula.
     ///
     /// # Errors
     /// The block does not have these columns.
     pub fn convert_block(&self, block: &Block, values: &[Values]) -> Result<RecordBatch, ArrowError> {
-        let arrays = self.arrays(values, |input, ty| {
-            let nulls = block.nulls.get(input).and_then(Option::as_ref);
-            let nulls = nulls.map(|nulls| nulls.iter().map(|null| !null).collect::<NullBuffer>());
-            block.columns.get(input).map(|column| array_of(column, nulls, ty))
-        })?;
+        let arrays = self.arrays(values, |input, ty| input_array(block, input, ty))?;
         RecordBatch::try_new(Arc::clone(&self.schema), self.without_holes(arrays, values)?)
     }
 
@@ -209,7 +241,6 @@ impl OutputColumns {
         values: &[Values],
         input: impl Fn(usize, &DataType) -> Option<Result<ArrayRef, ArrowError>>,
     ) -> Result<Vec<ArrayRef>, ArrowError> {
-        let missing = || ArrowError::InvalidArgumentError("a column of the output is not there".into());
         let mut results = self.results.iter();
         let array = |(cell, field): (&OutputCell, &FieldRef)| match *cell {
             OutputCell::Input(position) => input(position, field.data_type()).unwrap_or_else(|| Err(missing())),
@@ -225,13 +256,28 @@ impl OutputColumns {
     /// nullable.
     fn without_holes(&self, arrays: Vec<ArrayRef>, values: &[Values]) -> Result<Vec<ArrayRef>, ArrowError> {
         let states = self.layout.states(values);
-        if !states.contains(&RowState::Hole) {
+        if !has_state(states, |state| *state == RowState::Hole) {
             return Ok(arrays);
         }
-        let kept: BooleanArray = states.iter().map(|state| Some(*state != RowState::Hole)).collect();
+        let kept = BooleanArray::from(BooleanBuffer::collect_bool(states.len(), |row| states[row] != RowState::Hole));
         let kept = FilterBuilder::new(&kept).optimize().build();
         arrays.iter().map(|array| kept.filter(array)).collect()
     }
+}
+
+/// Like `any`, without its early exit, which prevents vectorisation.
+fn has_state(states: &[RowState], is_wanted: impl Fn(&RowState) -> bool) -> bool {
+    states.iter().fold(false, |is_found, state| is_found | is_wanted(state))
+}
+
+fn missing() -> ArrowError {
+    ArrowError::InvalidArgumentError("a column of the output is not there".into())
+}
+
+fn input_array(block: &Block, input: usize, ty: &DataType) -> Option<Result<ArrayRef, ArrowError>> {
+    let nulls = block.nulls.get(input).and_then(Option::as_ref);
+    let nulls = nulls.map(|nulls| BooleanBuffer::collect_bool(nulls.len(), |row| !nulls[row]).into());
+    block.columns.get(input).map(|column| array_of(column, nulls, ty))
 }
 
 /// Converts an int to a float, for a float column. Fails if the conversion would round, because the user has not asked
@@ -253,11 +299,9 @@ impl ResultColumn {
     /// A value does not fit the type.
     pub fn array(self, values: &Values) -> Result<ArrayRef, ArrowError> {
         let valid = |state: &RowState| *state == RowState::Valid;
-        let nulls = if values.states.iter().all(valid) {
-            None
-        } else {
-            Some(values.states.iter().map(valid).collect::<NullBuffer>())
-        };
+        let states = &values.states;
+        let has_nulls = has_state(states, |state| !valid(state));
+        let nulls = has_nulls.then(|| BooleanBuffer::collect_bool(states.len(), |row| valid(&states[row])).into());
         let column = &values.column;
         if column.len() == values.states.len()
             && matches!(

@@ -35,8 +35,11 @@ impl IpcBatches {
 
     pub(super) fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>) -> Result<(), ArrowError> {
         if batch.num_rows() > 0 {
-            self.writer.write(&compacted(batch)?)?;
-            out.append(self.writer.get_mut());
+            // Lend `out` to the writer, which saves a copy of the message.
+            std::mem::swap(out, self.writer.get_mut());
+            let written = compacted(batch).and_then(|batch| self.writer.write(&batch));
+            std::mem::swap(out, self.writer.get_mut());
+            written?;
         }
         Ok(())
     }

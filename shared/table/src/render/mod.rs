@@ -33,7 +33,7 @@ pub use ipc::IpcJoiner;
 pub use keyed::{KeyedWriter, keyed_header, keyed_schema, keyed_text};
 pub use layout::{OutputCell, OutputLayout, own_names};
 pub use map::MapRenderer;
-pub use parquet::ParquetJoiner;
+pub use parquet::{ParquetJoiner, group_rows};
 pub use replaced::{ReplacedCells, holds, with_nulls_as};
 pub use rows::RowRenderer;
 pub use text::RowText;

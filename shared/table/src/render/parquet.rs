@@ -48,7 +48,7 @@ const FILE_CREATED_BY: &str =
 
 /// Returns the rows per row group for an output of `columns` columns, computed ones included. The result is a multiple
 /// of [`BLOCK_ROWS`].
-pub(crate) fn group_rows(columns: usize) -> u64 {
+pub fn group_rows(columns: usize) -> u64 {
     let blocks = GROUP_CELLS_MAX / (columns.max(1) as u64).saturating_mul(BLOCK_ROWS);
     blocks.clamp(1, GROUP_BLOCKS_MAX) * BLOCK_ROWS
 }

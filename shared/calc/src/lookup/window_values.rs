@@ -1,0 +1,49 @@
+//! The values of window functions for a shard's rows, which are found by row number and need no index.
+
+use quipu_spec::block::{Column, RowState, Values};
+
+/// The values of the calls of one scan.
+#[derive(Debug)]
+pub struct WindowValues {
+    /// The first row in `positions`, counted from 0.
+    pub first_row: u64,
+    /// For each row, the index of its values in `calls`; 0 if it has none.
+    pub positions: Vec<u32>,
+    /// The values of each call. The first value is null.
+    pub calls: Vec<Values>,
+    /// Whether every row in `positions` has values, and none of them is null.
+    pub is_complete: bool,
+}
+
+impl WindowValues {
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let bytes = |call: &Values| match &call.column {
+            Column::String(texts) => texts.memory_bytes() + call.states.len(),
+            _ => (size_of::<i128>() + 1) * call.states.len(),
+        };
+        (size_of_val(&*self.positions) + self.calls.iter().map(bytes).sum::<usize>()) as u64
+    }
+
+    /// Fills `out` with a call's values for the block that begins at `first_row`, or for its rows at `offsets`.
+    pub(crate) fn fill(&self, call: usize, first_row: u64, offsets: Option<&[u32]>, out: &mut Values) {
+        let (values, first) = (&self.calls[call], first_row.wrapping_sub(self.first_row) as usize);
+        if self.is_complete
+            && offsets.is_none()
+            && let Some(positions) = self.positions.get(first..first.saturating_add(out.states.len()))
+        {
+            out.column = values.column.gather(positions);
+            return;
+        }
+        let position = |offset: usize| self.positions.get(first.wrapping_add(offset)).copied().unwrap_or(0);
+        let positions: Vec<u32> = match offsets {
+            Some(offsets) => offsets.iter().map(|offset| position(*offset as usize)).collect(),
+            None => (0..out.states.len()).map(position).collect(),
+        };
+        for (state, position) in out.states.iter_mut().zip(&positions) {
+            if *state == RowState::Valid {
+                *state = values.states[*position as usize];
+            }
+        }
+        out.column = values.column.gather(&positions);
+    }
+}

@@ -1,0 +1,266 @@
+//! A stable external merge sort, which keeps its runs in memory for as long as they fit.
+
+use super::merge::{RunMerge, RunPage};
+use super::rows::{SortRows, shortest_start};
+use super::space::SortSpace;
+use super::spill::SortFile;
+use super::tasks::{OrderedTasks, SortTask};
+use std::collections::VecDeque;
+use std::io;
+use std::ops::Range;
+
+/// A sort uses at most one thread for this much memory.
+const THREAD_BYTES_MIN: usize = 32 << 20;
+/// The most memory that is set aside for one task.
+const TASK_BYTES_MAX: usize = 192 << 20;
+/// A task has its rows in memory this many times: unsorted, sorted and encoded.
+const TASK_COPIES: usize = 3;
+/// The largest input of one run, which is chosen so that a column fits in the processor's cache.
+const RUN_BYTES_MAX: usize = 16 << 20;
+/// The smallest and the largest size of a page.
+const PAGE_BYTES: Range<usize> = 32 << 10..512 << 10;
+/// The memory holds this many pages, within [`PAGE_BYTES`].
+const PAGES: usize = 2048;
+/// With a row limit, the sort collects twice the limit plus this many rows before it drops those beyond the limit.
+const SLACK_ROWS: usize = 4_096;
+
+/// The division of a sort's memory.
+#[derive(Clone, Copy)]
+pub(crate) struct SortSizes {
+    pub(crate) threads: usize,
+    /// The input of a task that sorts a run.
+    pub(crate) run_bytes: usize,
+    /// The input of a task that sorts a range of the output.
+    range_bytes: usize,
+    page_bytes: usize,
+    /// The runs in memory, and the current page of each spilled run.
+    held_bytes: usize,
+}
+
+impl SortSizes {
+    fn new(space: &dyn SortSpace) -> Self {
+        let memory = space.memory_bytes();
+        let threads = space.threads().min(memory / THREAD_BYTES_MIN).max(1);
+        let task_bytes = TASK_BYTES_MAX.min(memory / 3 * 2 / (threads + 1));
+        let range_bytes = (task_bytes / TASK_COPIES).max(1);
+        Self {
+            threads,
+            run_bytes: range_bytes.min(RUN_BYTES_MAX),
+            range_bytes,
+            page_bytes: (memory / PAGES).clamp(PAGE_BYTES.start, PAGE_BYTES.end).min(range_bytes),
+            held_bytes: memory - task_bytes * (threads + 1),
+        }
+    }
+}
+
+/// A sorted run in memory.
+#[derive(Default)]
+struct MemoryRun {
+    pages: Vec<SortRows>,
+    rows: usize,
+    bytes: usize,
+}
+
+impl MemoryRun {
+    /// Sorts `parts`, and divides the first `limit` rows into pages.
+    fn new(parts: &[SortRows], limit: usize, page_bytes: usize) -> io::Result<Self> {
+        let (all, mut run) = (SortRows::sorted(parts, limit)?, Self::default());
+        while run.rows < all.len() {
+            let rows = shortest_start(run.rows..all.len(), &|rows| all.bytes(rows) >= page_bytes);
+            run.pages.push(all.slice(&rows));
+            run.rows = rows.end;
+        }
+        Ok(Self { bytes: all.bytes(0..all.len()), ..run })
+    }
+
+    fn into_pages(self) -> Vec<RunPage> {
+        self.pages.into_iter().map(RunPage::Held).collect()
+    }
+}
+
+pub(crate) struct ExternalSort {
+    pub(crate) sizes: SortSizes,
+    limit: usize,
+    space: Box<dyn SortSpace>,
+    file: Option<SortFile>,
+    /// The runs in input order: first those that are `spilled`, then those `held`, then those still `sorting`.
+    spilled: Vec<Vec<RunPage>>,
+    held: VecDeque<MemoryRun>,
+    sorting: OrderedTasks<MemoryRun>,
+}
+
+impl ExternalSort {
+    /// Creates a sort that keeps the first `limit` rows in key order.
+    pub(crate) fn new(limit: usize, space: Box<dyn SortSpace>) -> Self {
+        let sizes = SortSizes::new(&*space);
+        let sorting = OrderedTasks::new(sizes.threads);
+        Self { sizes, limit, space, file: None, spilled: Vec::new(), held: VecDeque::new(), sorting }
+    }
+
+    /// Adds the rows that `input` returns: at least one part, and about [`SortSizes::run_bytes`] in all.
+    pub(crate) fn push(&mut self, input: SortTask<Vec<SortRows>>) -> io::Result<()> {
+        let (limit, page_bytes) = (self.limit, self.sizes.page_bytes);
+        let sorted = self.sorting.push(Box::new(move || MemoryRun::new(&input()?, limit, page_bytes)))?;
+        sorted.map_or(Ok(()), |run| self.hold(run))
+    }
+
+    /// Calls `emit` with consecutive ranges of the sort order, each as parts that remain to be sorted together. A range
+    /// ends at each multiple of `unit_rows`, and earlier only if its rows are too large for one task.
+    pub(crate) fn finish(
+        mut self,
+        unit_rows: usize,
+        emit: &mut dyn FnMut(Vec<SortRows>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        while let Some(run) = self.sorting.pop()? {
+            self.hold(run)?;
+        }
+        self.spilled.extend(self.held.into_iter().map(MemoryRun::into_pages));
+        let (mut merge, mut rows) = (RunMerge::new(self.spilled, self.file, self.limit)?, 0);
+        while let Some(parts) = merge.next_range(unit_rows - rows % unit_rows, self.sizes.range_bytes)? {
+            rows += parts.iter().map(SortRows::len).sum::<usize>();
+            emit(parts)?;
+        }
+        Ok(())
+    }
+
+    fn held_rows(&self) -> usize {
+        self.held.iter().map(|run| run.rows).sum()
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.held.iter().map(|run| run.bytes).sum()
+    }
+
+    fn hold(&mut self, run: MemoryRun) -> io::Result<()> {
+        let SortSizes { held_bytes, page_bytes, .. } = self.sizes;
+        self.held.push_back(run);
+        if self.held_rows() > self.limit.saturating_mul(2).saturating_add(SLACK_ROWS)
+            && self.held_bytes() <= held_bytes / 2
+        {
+            self.merge_held(&mut |sort, range| {
+                sort.held.push_back(range);
+                Ok(())
+            })?;
+        }
+        // The final merge needs a page of each spilled run. Once those pages would take a quarter of the memory, runs
+        // are merged before they are spilled, so that their number grows slowly.
+        while let merge_bytes = (self.spilled.len() * page_bytes).min(held_bytes / 4)
+            && self.held_bytes() + merge_bytes > held_bytes
+        {
+            let mut pages = Vec::new();
+            if merge_bytes < held_bytes / 4 {
+                let oldest = self.held.pop_front().unwrap_or_default();
+                self.spill(oldest, &mut pages)?;
+            } else {
+                self.merge_held(&mut |sort, range| sort.spill(range, &mut pages))?;
+            }
+            self.spilled.push(pages);
+        }
+        Ok(())
+    }
+
+    /// Removes the runs in memory, and passes their first `limit` rows to `emit` in sort order.
+    fn merge_held(&mut self, emit: &mut dyn FnMut(&mut Self, MemoryRun) -> io::Result<()>) -> io::Result<()> {
+        // Include the runs that are being sorted, because the merge needs the memory of their tasks.
+        while let Some(run) = self.sorting.pop()? {
+            self.held.push_back(run);
+        }
+        let SortSizes { run_bytes, page_bytes, .. } = self.sizes;
+        let mut merge = RunMerge::new(self.held.drain(..).map(MemoryRun::into_pages).collect(), None, self.limit)?;
+        while let Some(parts) = merge.next_range(usize::MAX, run_bytes)? {
+            if let Some(range) = self.sorting.push(Box::new(move || MemoryRun::new(&parts, usize::MAX, page_bytes)))? {
+                emit(self, range)?;
+            }
+        }
+        while let Some(range) = self.sorting.pop()? {
+            emit(self, range)?;
+        }
+        Ok(())
+    }
+
+    fn spill(&mut self, run: MemoryRun, pages: &mut Vec<RunPage>) -> io::Result<()> {
+        for page in run.pages {
+            let file = match &mut self.file {
+                Some(file) => file,
+                none => none.insert(SortFile::new(&page, &mut *self.space)?),
+            };
+            pages.push(RunPage::Spilled(file.write(page, &mut *self.space)?));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sort::ClientSpace;
+    use arrow_array::cast::AsArray;
+    use arrow_array::types::UInt32Type;
+    use arrow_array::{LargeBinaryArray, UInt32Array};
+    use std::fs::File;
+    use std::sync::Arc;
+
+    /// Adds one run, whose only column holds `numbers`.
+    fn push(sort: &mut ExternalSort, numbers: &[u32], key: impl Fn(&u32) -> Vec<u8>) -> io::Result<()> {
+        let keys = LargeBinaryArray::from_iter_values(numbers.iter().map(key));
+        let rows = SortRows { keys, columns: vec![Arc::new(UInt32Array::from(numbers.to_vec()))] };
+        sort.push(Box::new(|| Ok(vec![rows])))
+    }
+
+    #[test]
+    fn external_sort_matches_a_stable_sort_for_any_memory_budget() {
+        for (count, key_bytes) in [(0, 2), (1, 2), (10_000, 2), (10_000, 16), (10_000, 17), (10_000, 40)] {
+            // The keys have many duplicates, and differ only in their last two bytes.
+            let key = |n: &u32| [vec![7; key_bytes - 2], ((n * 7919 % 1009) as u16).to_be_bytes().to_vec()].concat();
+            let numbers = Vec::from_iter(0..count);
+            let mut expected = numbers.clone();
+            expected.sort_by_cached_key(key);
+            for (limit, memory_bytes) in
+                [0, 1, 25, 3_000, usize::MAX].into_iter().flat_map(|limit| [(limit, 20_000), (limit, usize::MAX)])
+            {
+                let mut sort = ExternalSort::new(limit, Box::new(ClientSpace { memory_bytes, threads: 3 }));
+                numbers.chunks(150).for_each(|run| push(&mut sort, run, key).unwrap());
+                assert_eq!(sort.spilled.is_empty(), count <= 1 || limit <= 1 || memory_bytes == usize::MAX);
+                let mut values = Vec::<u32>::new();
+                let mut collect = |parts: Vec<SortRows>| {
+                    let unit = values.len() / 700;
+                    values.extend(SortRows::sorted_columns(&parts)?[0].as_primitive::<UInt32Type>().values());
+                    assert_eq!((values.len() - 1) / 700, unit);
+                    Ok(())
+                };
+                sort.finish(700, &mut collect).unwrap();
+                let expected = expected.iter().take(limit);
+                assert!(values.iter().eq(expected), "{count} keys of {key_bytes} bytes, {limit}, {memory_bytes}");
+            }
+        }
+    }
+
+    #[test]
+    fn sort_fails_when_disk_space_is_refused() {
+        struct NoSpace;
+        impl SortSpace for NoSpace {
+            fn memory_bytes(&self) -> usize {
+                0
+            }
+
+            fn create_file(&mut self) -> io::Result<File> {
+                tempfile::tempfile()
+            }
+
+            fn reserve(&mut self, bytes: u64) -> io::Result<()> {
+                Err(io::Error::other(format!("{bytes} bytes")))
+            }
+        }
+        let mut sort = ExternalSort::new(usize::MAX, Box::new(NoSpace));
+        assert_eq!(push(&mut sort, &[1], |_| b"key".into()).unwrap_err().to_string(), "448 bytes");
+    }
+
+    #[test]
+    fn sort_with_a_small_row_limit_buffers_few_records() {
+        let mut sort = ExternalSort::new(10, Box::new(ClientSpace { memory_bytes: usize::MAX, threads: 1 }));
+        for run in Vec::from_iter((0..50_000).rev()).chunks(50) {
+            push(&mut sort, run, |n| n.to_be_bytes().into()).unwrap();
+            assert!(sort.held_rows() <= 20 + SLACK_ROWS);
+        }
+    }
+}

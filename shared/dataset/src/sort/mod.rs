@@ -1,0 +1,21 @@
+//! Sorts rows by keys whose bytewise order is the sort order, on several threads and in bounded memory.
+//!
+//! ```text
+//!  input --a task each--> sorted runs, in memory or spilled --RunMerge--> ranges of the output --a task each--> sorted rows
+//! ```
+//! Both kinds of task sort a few megabytes of columns, so that their random accesses stay in the processor's cache.
+//! All sorts are stable, and no key may be a proper prefix of another key.
+
+mod external;
+mod keys;
+mod merge;
+mod rows;
+mod space;
+mod spill;
+mod tasks;
+
+pub(crate) use external::ExternalSort;
+pub(crate) use keys::KeyList;
+pub(crate) use rows::{SortRows, bytes_of, concatenated, estimated_bytes, is_flat, shortest_start};
+pub use space::{ClientSpace, SortSpace, TemporarySpace};
+pub(crate) use tasks::OrderedTasks;

@@ -1,0 +1,141 @@
+//! Rows that are being sorted: an encoded key for each row, and [flat](is_flat) columns.
+
+use super::keys::order;
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef, LargeBinaryArray, UInt32Array, make_array};
+use arrow_buffer::bit_util::unset_bit;
+use arrow_buffer::{ArrowNativeType, BooleanBuffer, Buffer, NullBuffer};
+use arrow_schema::{ArrowError, DataType};
+use arrow_select::concat::concat;
+use arrow_select::take::take;
+use quipu_calc::table::columnar::unfolded_bytes;
+use std::io;
+use std::ops::Range;
+
+/// The memory of an array apart from its values.
+const ARRAY_BYTES: usize = 512;
+
+/// Returns the approximate memory of columns of any type, without the unused parts of buffers that they share.
+pub(crate) fn estimated_bytes(columns: &[ArrayRef]) -> usize {
+    let bytes = |column: &ArrayRef| {
+        let width = column.data_type().primitive_width().unwrap_or(size_of::<u64>());
+        ARRAY_BYTES + width * column.len() + unfolded_bytes(column) as usize
+    };
+    columns.iter().map(bytes).sum()
+}
+
+/// Returns whether a column of this type has no children and no shared buffers, so that each row has a known size.
+pub(crate) fn is_flat(ty: &DataType) -> bool {
+    use DataType::{Binary, Boolean, LargeBinary, LargeUtf8, Utf8};
+    ty.is_primitive() || matches!(ty, Boolean | Utf8 | LargeUtf8 | Binary | LargeBinary)
+}
+
+/// Returns the size of some rows of flat columns.
+pub(crate) fn bytes_of(columns: &[ArrayRef], rows: Range<usize>) -> usize {
+    let narrow = |offsets: &[i32]| (offsets[rows.end] - offsets[rows.start]) as usize + 4 * rows.len();
+    let wide = |offsets: &[i64]| (offsets[rows.end] - offsets[rows.start]) as usize + 8 * rows.len();
+    let bytes = |column: &ArrayRef| match column.data_type() {
+        DataType::Utf8 => narrow(column.as_string::<i32>().value_offsets()),
+        DataType::Binary => narrow(column.as_binary::<i32>().value_offsets()),
+        DataType::LargeUtf8 => wide(column.as_string::<i64>().value_offsets()),
+        DataType::LargeBinary => wide(column.as_binary::<i64>().value_offsets()),
+        ty => ty.primitive_width().unwrap_or(1) * rows.len(),
+    };
+    columns.iter().map(bytes).sum()
+}
+
+/// Returns the shortest non-empty start of `rows` that `is_enough`, or else all of them.
+pub(crate) fn shortest_start(rows: Range<usize>, is_enough: &dyn Fn(Range<usize>) -> bool) -> Range<usize> {
+    let (mut low, mut high) = (rows.start + 1, rows.end);
+    while low < high {
+        let middle = low.midpoint(high);
+        if is_enough(rows.start..middle) { high = middle } else { low = middle + 1 }
+    }
+    rows.start..high
+}
+
+/// Concatenates the parts of one column.
+pub(crate) fn concatenated(parts: &[ArrayRef]) -> io::Result<ArrayRef> {
+    concat(&Vec::from_iter(parts.iter().map(AsRef::as_ref))).map_err(io::Error::other)
+}
+
+#[derive(Clone)]
+pub(crate) struct SortRows {
+    pub(crate) keys: LargeBinaryArray,
+    pub(crate) columns: Vec<ArrayRef>,
+}
+
+impl SortRows {
+    pub(crate) fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Returns the size of some rows with their keys.
+    pub(super) fn bytes(&self, rows: Range<usize>) -> usize {
+        let offsets = self.keys.value_offsets();
+        (offsets[rows.end] - offsets[rows.start]) as usize + 8 * rows.len() + bytes_of(&self.columns, rows)
+    }
+
+    pub(super) fn slice(&self, rows: &Range<usize>) -> Self {
+        let columns = self.columns.iter().map(|column| column.slice(rows.start, rows.len())).collect();
+        Self { keys: self.keys.slice(rows.start, rows.len()), columns }
+    }
+
+    /// Returns the first `limit` rows of at least one part in sort order. Ties keep the order of the parts.
+    pub(super) fn sorted(parts: &[Self], limit: usize) -> io::Result<Self> {
+        let (keys, order) = Self::order(parts, limit)?;
+        let keys = take(&keys, &order, None).map_err(io::Error::other)?.as_binary().clone();
+        Ok(Self { keys, columns: Self::gather(parts, &order)? })
+    }
+
+    /// Like [`Self::sorted`] for all rows, without their keys.
+    pub(crate) fn sorted_columns(parts: &[Self]) -> io::Result<Vec<ArrayRef>> {
+        Self::gather(parts, &Self::order(parts, usize::MAX)?.1)
+    }
+
+    fn order(parts: &[Self], limit: usize) -> io::Result<(ArrayRef, UInt32Array)> {
+        let keys = Vec::from_iter(parts.iter().map(|part| &part.keys as &dyn Array));
+        let keys = concat(&keys).map_err(io::Error::other)?;
+        let typed = keys.as_binary::<i64>();
+        let order = order(typed.value_data(), typed.value_offsets(), limit, &mut |_| {});
+        Ok((keys, order.into()))
+    }
+
+    fn gather(parts: &[Self], order: &UInt32Array) -> io::Result<Vec<ArrayRef>> {
+        let count = parts.iter().map(Self::len).sum();
+        let mut positions = vec![0; count];
+        order.values().iter().zip(0..).for_each(|(row, position)| positions[*row as usize] = position);
+        let column = |index: usize| {
+            let own = Vec::from_iter(parts.iter().map(|part| part.columns[index].as_ref()));
+            match own[0].data_type().primitive_width() {
+                Some(4) if order.len() == count => scattered::<u32>(&own, &positions),
+                // An interval of days and milliseconds has the size of a `u64`, but not its alignment.
+                Some(8) if order.len() == count && !matches!(own[0].data_type(), DataType::Interval(_)) => {
+                    scattered::<u64>(&own, &positions)
+                }
+                // Concatenating a column reads it sequentially, and leaves it in the cache for the random reads.
+                _ => take(&concat(&own)?, order, None),
+            }
+        };
+        (0..parts[0].columns.len()).map(column).collect::<Result<_, _>>().map_err(io::Error::other)
+    }
+}
+
+/// Moves each row of `parts`, whose values are as wide as `T`, to its entry in `positions`.
+fn scattered<T: ArrowNativeType>(parts: &[&dyn Array], mut positions: &[u32]) -> Result<ArrayRef, ArrowError> {
+    let count = positions.len();
+    let (mut values, mut valid) = (vec![T::default(); count], vec![u8::MAX; count.div_ceil(8)]);
+    for part in parts {
+        let (own, data) = (&positions[..part.len()], part.to_data());
+        for (position, value) in own.iter().zip(data.buffer::<T>(0)) {
+            values[*position as usize] = *value;
+        }
+        if let Some(nulls) = data.nulls() {
+            (!nulls.inner()).set_indices().for_each(|row| unset_bit(&mut valid, own[row] as usize));
+        }
+        positions = &positions[part.len()..];
+    }
+    let nulls = NullBuffer::new(BooleanBuffer::new(Buffer::from_vec(valid), 0, count));
+    let data = parts[0].to_data().into_builder().offset(0).len(count).buffers(vec![Buffer::from_vec(values)]);
+    data.nulls(Some(nulls)).build().map(make_array)
+}

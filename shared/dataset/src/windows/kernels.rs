@@ -1,0 +1,186 @@
+//! The loops of running window functions over a column. Each keeps a state for every group.
+
+use quipu_calc::windows::{WindowCall, WindowFunction};
+use std::rc::Rc;
+
+/// The type in which a kernel computes. Booleans, dates and the units of decimals are ints.
+pub(super) trait WindowValue: Clone + Default + PartialOrd {
+    /// Returns the sum, or `None` if it overflows.
+    fn plus(&self, other: &Self) -> Option<Self>;
+}
+
+impl WindowValue for f64 {
+    #[inline]
+    fn plus(&self, other: &Self) -> Option<Self> {
+        Some(self + other)
+    }
+}
+
+impl WindowValue for i128 {
+    #[inline]
+    fn plus(&self, other: &Self) -> Option<Self> {
+        self.checked_add(*other)
+    }
+}
+
+impl WindowValue for Option<Rc<str>> {
+    fn plus(&self, _: &Self) -> Option<Self> {
+        None
+    }
+}
+
+/// The count of a sum that has overflowed.
+pub(super) const OVERFLOWED: u64 = u64::MAX;
+
+/// The aggregate of consecutive values, and the number of them that are not null. With a count of 0, it is null.
+pub(super) type Folded<T> = (T, u64);
+
+/// The sliding-window state of one group, using van Herk's method. The group's rows are cut into chunks as long as the
+/// window, so each window is the end of one chunk followed by the start of the next. Values are never subtracted, so a
+/// huge or infinite value affects only the windows that contain it.
+#[derive(Default)]
+struct GroupWindow<T> {
+    /// A ring buffer as long as the window. Entries before `position` hold the current chunk's values. Each later entry
+    /// holds the aggregate of the previous chunk from that index to its end; for `lag` and `lead`, it holds just the
+    /// previous chunk's value.
+    ring: Vec<Folded<T>>,
+    /// The index in `ring` for the next value.
+    position: usize,
+}
+
+impl<T: WindowValue> GroupWindow<T> {
+    /// Exchanges `value` with the oldest entry of a ring of `rows` entries. Adds the ring's growth to `capacity`.
+    #[inline(always)]
+    fn rotate(&mut self, value: &mut Folded<T>, rows: usize, capacity: &mut usize) {
+        let Self { ring, position } = self;
+        if *position == ring.len() {
+            if ring.len() == ring.capacity() {
+                ring.reserve_exact(ring.len().clamp(1, rows - ring.len()));
+                *capacity += ring.capacity() - ring.len();
+            }
+            ring.push(Folded::default());
+        }
+        std::mem::swap(&mut ring[*position], value);
+        *position = if *position + 1 == rows { 0 } else { *position + 1 };
+    }
+}
+
+/// The state of a call that reads values of the type `T`.
+#[derive(Default)]
+pub(super) struct RunningKernel<T> {
+    /// For each group, the aggregate of its current chunk, or of all its rows; for a shift by one row, its last value.
+    prefixes: Vec<Folded<T>>,
+    windows: Vec<GroupWindow<T>>,
+    /// The total capacity of the ring buffers.
+    capacity: usize,
+}
+
+impl<T: WindowValue> RunningKernel<T> {
+    /// Returns the memory of the state, if each value owns `owned_bytes`.
+    pub(super) fn memory_bytes(&self, owned_bytes: usize) -> usize {
+        size_of_val(&*self.windows) + (self.prefixes.len() + self.capacity) * (size_of::<Folded<T>>() + owned_bytes)
+    }
+
+    /// Returns the running sums of values without nulls, for a type that cannot overflow.
+    pub(super) fn sums(&mut self, values: &[T], groups: &[u32], count: usize) -> Vec<T> {
+        self.prefixes.resize_with(count, Folded::default);
+        let prefixes = &mut self.prefixes[..];
+        let sum = |(value, group): (&T, &u32)| {
+            let mut value = (value.clone(), 1);
+            accumulate(WindowFunction::Sum, &mut prefixes[*group as usize], &mut value);
+            value.0
+        };
+        values.iter().zip(groups).map(sum).collect()
+    }
+
+    /// Replaces each of `values` by the aggregate of the window that ends with it. `groups` holds each row's group, and
+    /// `count` is the total number of groups.
+    pub(super) fn run(&mut self, call: &WindowCall, values: &mut [Folded<T>], groups: &[u32], count: usize) {
+        use WindowFunction::{Lag, Lead};
+        let (Self { prefixes, windows, capacity }, WindowCall { function, rows, .. }) = (self, call);
+        let (function, rows) = (*function, *rows);
+        prefixes.resize_with(count, Folded::default);
+        let prefixes = &mut prefixes[..];
+        let mut all = values.iter_mut().zip(groups.iter().map(|group| *group as usize));
+        match (function, rows) {
+            (_, 0) => {}
+            (Lag | Lead, usize::MAX) => all.for_each(|(value, _)| *value = Folded::default()),
+            (Lag | Lead, _) => {
+                windows.resize_with(if rows == 1 { 0 } else { count }, GroupWindow::default);
+                while let Some((value, group)) = if function == Lag { all.next() } else { all.next_back() } {
+                    match windows.get_mut(group) {
+                        Some(window) => window.rotate(value, rows, capacity),
+                        None => std::mem::swap(&mut prefixes[group], value),
+                    }
+                }
+            }
+            (_, usize::MAX) => all.for_each(|(value, group)| accumulate(function, &mut prefixes[group], value)),
+            _ => {
+                windows.resize_with(count, GroupWindow::default);
+                for (value, group) in all {
+                    let (prefix, window) = (&mut prefixes[group], &mut windows[group]);
+                    *prefix = combine(function, prefix, value);
+                    window.rotate(value, rows, capacity);
+                    let GroupWindow { ring, position } = window;
+                    *value = if *position > 0 {
+                        ring.get(*position).map_or_else(|| prefix.clone(), |suffix| combine(function, suffix, prefix))
+                    } else {
+                        for later in (2..rows).rev() {
+                            ring[later - 1] = combine(function, &ring[later - 1], &ring[later]);
+                        }
+                        std::mem::take(prefix)
+                    };
+                }
+            }
+        }
+    }
+}
+
+#[inline(always)]
+fn accumulate<T: WindowValue>(function: WindowFunction, prefix: &mut Folded<T>, value: &mut Folded<T>) {
+    let both = combine(function, prefix, value);
+    (*prefix, *value) = (both.clone(), both);
+}
+
+/// Combines the aggregates of two consecutive ranges of rows. A minimum or maximum is NaN if either value is, as in
+/// `min` and `max`. Of two equal values, the earlier one is kept.
+#[inline(always)]
+fn combine<T: WindowValue>(function: WindowFunction, earlier: &Folded<T>, later: &Folded<T>) -> Folded<T> {
+    let (old, new, count) = (&earlier.0, &later.0, earlier.1.saturating_add(later.1));
+    let is_nan = |value: &T| value.partial_cmp(value).is_none();
+    match function {
+        _ if later.1 == 0 => earlier.clone(),
+        _ if earlier.1 == 0 => later.clone(),
+        WindowFunction::FillForward => later.clone(),
+        WindowFunction::Min | WindowFunction::Max => {
+            let is_beyond = if function == WindowFunction::Min { new < old } else { new > old };
+            (if is_beyond || (is_nan(new) && !is_nan(old)) { new.clone() } else { old.clone() }, count)
+        }
+        _ => old.plus(new).map_or((T::default(), OVERFLOWED), |sum| (sum, count)),
+    }
+}
+
+/// The state of one group for the functions that count rows.
+#[derive(Clone, Default)]
+pub(super) struct GroupRank {
+    rows: i64,
+    /// The last row's rank, and the number that it shares with the rows that tie with it.
+    rank: i64,
+    tie: i64,
+}
+
+/// Returns each row's rank in its group, or its number there if `function` is no rank.
+pub(super) fn ranks(function: WindowFunction, states: &mut [GroupRank], ties: &[i64], groups: &[u32]) -> Vec<i64> {
+    let rank = |(tie, group): (&i64, &u32)| {
+        let state = &mut states[*group as usize];
+        state.rows += 1;
+        let is_tied = std::mem::replace(&mut state.tie, *tie) == *tie && state.rows > 1;
+        state.rank = match function {
+            WindowFunction::Rank if is_tied => state.rank,
+            WindowFunction::DenseRank => state.rank + i64::from(!is_tied),
+            _ => state.rows,
+        };
+        state.rank
+    };
+    ties.iter().zip(groups).map(rank).collect()
+}
