@@ -49,24 +49,41 @@ fn kill_masters(cluster: &Cluster, names: &[String]) {
     processes.into_iter().for_each(|pid| kill(pid, Signal::SIGKILL).expect("the process is there"));
 }
 
-/// Runs a small job, and prints how long it took.
-fn run_small_job(cluster: &Cluster) {
+/// Runs a small job, and returns how long it took.
+fn run_small_job(cluster: &Cluster) -> Duration {
     let begun = Instant::now();
     let sum = cluster.output(&["sweep", "x", "--over", "x=1:100/100", "--reduce", "sum", "-O", "json"]);
     assert!(sum.contains("5050"), "{sum}");
     eprintln!("a job is submitted and ends within {:.1} s", begun.elapsed().as_secs_f64());
-    // The limit is ten times what an election takes.
-    assert!(begun.elapsed() < Duration::from_secs(30), "{:?}", begun.elapsed());
+    begun.elapsed()
 }
 
 #[test]
 fn running_job_survives_leader_kill() {
+    kill_leader_during_a_job();
+}
+
+#[test]
+fn killing_all_masters_loses_no_job() {
+    kill_two_masters_then_all();
+}
+
+#[test]
+#[ignore = "needs an idle machine"]
+fn jobs_run_soon_after_masters_are_killed() {
+    let slowest = kill_leader_during_a_job().max(kill_two_masters_then_all());
+    // The limit is ten times what an election takes.
+    assert!(slowest < Duration::from_secs(30), "{slowest:?}");
+}
+
+/// Returns the duration of a job that is submitted just after the kill.
+fn kill_leader_during_a_job() -> Duration {
     let _alone = alone();
     let cluster = start();
     let job = Job::start(&cluster, |args| cluster.client(args));
     let first = leader(&cluster);
     kill_masters(&cluster, std::slice::from_ref(&first));
-    run_small_job(&cluster);
+    let duration = run_small_job(&cluster);
     job.finish(&cluster);
     wait_for("the dead master to be back", JOB_TIMEOUT, || {
         let masters: Value = serde_json::from_str(&cluster.output(&["master", "list", "-O", "json"])).expect("JSON");
@@ -74,20 +91,23 @@ fn running_job_survives_leader_kill() {
         assert_eq!(masters.len(), 3, "{masters:?}");
         masters.iter().all(|master| master["up"] == true && master["votes"] == true).then_some(())
     });
+    duration
 }
 
-#[test]
-fn killing_all_masters_loses_no_job() {
+/// Returns the duration of the slowest job around the kills.
+fn kill_two_masters_then_all() -> Duration {
     let _alone = alone();
     let cluster = start();
     let all = ["master-1", "master-2", "master-3"].map(ToOwned::to_owned);
+    let mut slowest = Duration::ZERO;
     for killed in [&all[..2], &all[..]] {
-        run_small_job(&cluster);
+        slowest = slowest.max(run_small_job(&cluster));
         let before = cluster.jobs().len();
         kill_masters(&cluster, killed);
         // A client fails immediately if no master is listening.
         wait_for("a master", JOB_TIMEOUT, || cluster.run(&["master", "list"]).status.success().then_some(()));
-        run_small_job(&cluster);
+        slowest = slowest.max(run_small_job(&cluster));
         assert_eq!(cluster.jobs().len(), before + 1, "after {killed:?}");
     }
+    slowest
 }

@@ -1,13 +1,14 @@
 //! A job is one trace from the command to the executor, and an unresponsive collector blocks no process.
 
 use crate::collector::{Collected, Collector};
+use crate::support::command::finish;
 use crate::support::{Cluster, Node, START_TIMEOUT, quipu, wait_for};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
+use std::process::Stdio;
 
 const CALLER: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
@@ -18,12 +19,17 @@ const SERVER: i32 = 2;
 const CLIENT: i32 = 3;
 
 fn traced_cluster(url: &str) -> Cluster {
+    cluster_with(&[(ENDPOINT, url)])
+}
+
+/// Starts a master and a worker with these environment variables.
+fn cluster_with(variables: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
-        command.env(ENDPOINT, url);
+        command.envs(variables.iter().copied());
         command
     });
     let mut worker = cluster.worker_command(&cluster.master.address("gossip"));
-    worker.env(ENDPOINT, url);
+    worker.envs(variables.iter().copied());
     cluster.workers.push(Node::start(worker, cluster.dir.path().join("worker.log")));
     cluster.wait_for_workers(1);
     cluster
@@ -152,8 +158,8 @@ fn root_span_decides_whether_a_trace_is_sampled() {
     assert_eq!(traces.len(), 2, "two of the caller's and one of its own: {traces:?}");
 }
 
-#[test]
-fn unresponsive_collector_blocks_nothing() {
+/// Starts a collector that never responds, and returns its URL.
+fn unresponsive_collector() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     std::thread::spawn(move || {
@@ -162,29 +168,40 @@ fn unresponsive_collector_blocks_nothing() {
             std::thread::spawn(move || std::io::copy(&mut stream.by_ref(), &mut std::io::sink()));
         }
     });
-    let mut cluster = traced_cluster(&url);
-    let timed = |adapt: &dyn Fn(&mut std::process::Command)| {
-        let begun = Instant::now();
-        let mut client = cluster.client(&SWEEP);
-        adapt(&mut client);
-        let output = client.output().expect("client runs");
-        assert!(output.status.success(), "{output:?}");
-        begun.elapsed()
-    };
-    // Neither the master nor the worker waits for the collector.
-    let slowest = (0..20).map(|_| timed(&|_| {})).max().expect("some");
-    assert!(slowest < Duration::from_secs(10), "{slowest:?}");
-    // A command waits only briefly for the collector when it exits.
-    let exporting = timed(&|client| {
-        client.args(["--otlp-endpoint", &url]);
-    });
-    assert!(exporting < Duration::from_secs(15), "{exporting:?}");
-    let complaints = |cluster: &Cluster| cluster.master.logged().matches("spans not exported").count();
-    wait_for("the master's log message", START_TIMEOUT, || (complaints(&cluster) > 0).then_some(()));
-    let begun = Instant::now();
+    url
+}
+
+fn sweep_with(cluster: &Cluster, variables: &[(&str, &str)]) {
+    let mut client = cluster.client(&SWEEP);
+    client.envs(variables.iter().copied()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    finish(client.spawn().expect("client runs"), Vec::new()).ends(0);
+}
+
+fn stop_master(cluster: &mut Cluster) {
     cluster.master.signal(Signal::SIGTERM);
     let status = cluster.master.wait(START_TIMEOUT);
     assert!(status.success(), "{status}");
-    assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
-    assert_eq!(complaints(&cluster), 1, "the export error is logged once");
+}
+
+#[test]
+fn unresponsive_collector_blocks_nothing() {
+    let url = unresponsive_collector();
+    // An export outlasts the test, so a process that waits for one never finishes.
+    let variables = [(ENDPOINT, url.as_str()), ("OTEL_EXPORTER_OTLP_TIMEOUT", "86400000")];
+    let mut cluster = cluster_with(&variables);
+    // This command waits only briefly for the collector when it exits. Meanwhile, the nodes begin their exports.
+    sweep_with(&cluster, &variables);
+    (0..20).for_each(|_| sweep_with(&cluster, &[]));
+    stop_master(&mut cluster);
+}
+
+#[test]
+fn export_timeout_is_logged_once() {
+    let mut cluster = cluster_with(&[(ENDPOINT, &unresponsive_collector()), ("OTEL_EXPORTER_OTLP_TIMEOUT", "10")]);
+    let complaints = |cluster: &Cluster| cluster.master.logged().matches("spans not exported").count();
+    sweep_with(&cluster, &[]);
+    wait_for("the master's log message", START_TIMEOUT, || (complaints(&cluster) > 0).then_some(()));
+    sweep_with(&cluster, &[]);
+    stop_master(&mut cluster);
+    assert_eq!(complaints(&cluster), 1);
 }

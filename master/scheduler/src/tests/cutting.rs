@@ -2,8 +2,9 @@
 
 use super::{Fixture, JOB, done, leases, outcome, plan};
 use crate::{Effect, JobOutcome, JobPlan, SchedulerConfig, SchedulerEvent};
+use cpu_time::ThreadTime;
 use quipu_spec::ids::{JobId, WorkerId};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[test]
 fn shards_cover_all_rows_in_order() {
@@ -221,7 +222,7 @@ fn scheduler_stays_fast_with_many_outstanding_shards() {
     fixture.step(SchedulerEvent::JobSubmitted { job: JobId(2), plan: plan(100_000) });
     let sent = leases(&fixture.join(1, 100_000, 200_000));
     assert!(sent.len() > 100_000);
-    let begun_at = Instant::now();
+    let begun_at = ThreadTime::now();
     for &sent in &sent {
         fixture.progress(sent);
     }
@@ -232,7 +233,8 @@ fn scheduler_stays_fast_with_many_outstanding_shards() {
         fixture.complete(sent);
     }
     assert_eq!(fixture.core.job_counts(JOB), None);
-    // The 300,000 steps take about a second. If a step were linear in the outstanding shards, they would take hours.
+    // The 300,000 steps take about a second of CPU time. If a step were linear in the outstanding shards, they would
+    // take hours.
     assert!(begun_at.elapsed() < Duration::from_secs(60), "{:?}", begun_at.elapsed());
 }
 

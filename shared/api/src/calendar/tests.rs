@@ -1,8 +1,9 @@
 //! Tests of cron patterns and times, including daylight saving transitions.
 
 use super::{CalendarError, CronPattern, parse_time, rfc3339};
+use cpu_time::ThreadTime;
 use proptest::prelude::{any, prop_assert, proptest};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 fn at(text: &str) -> u64 {
     parse_time(text, 0, "UTC").unwrap()
@@ -132,24 +133,14 @@ fn hourly_pattern_runs_twice_when_dst_repeats_an_hour() {
     );
 }
 
-/// Returns a function that gives this thread's CPU time since this call, or the wall time if the system reports none.
-fn cpu_stopwatch() -> impl Fn() -> Duration {
-    fn used() -> Option<Duration> {
-        let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-        text.split_whitespace().next()?.parse().ok().map(Duration::from_nanos)
-    }
-    let (before, begun) = (used(), Instant::now());
-    move || used().zip(before).map_or_else(|| begun.elapsed(), |(now, before)| now.saturating_sub(before))
-}
-
 #[test]
 fn impossible_date_is_rejected_quickly() {
-    let spent = cpu_stopwatch();
+    let begun = ThreadTime::now();
     for pattern in ["0 0 30 2 *", "0 0 31 4,6,9,11 *", "* * * 31 2 *", "0 0 30,31 feb ?"] {
         let refused = CronPattern::parse(pattern, "UTC").unwrap_err();
         assert_eq!(refused, CalendarError::Never { pattern: pattern.into() });
     }
-    assert!(spent() < Duration::from_secs(5), "{:?}", spent());
+    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
 }
 
 #[test]

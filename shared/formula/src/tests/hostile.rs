@@ -1,7 +1,8 @@
 //! Every known pathological formula quickly gives a clear error or a bounded value.
 
-use super::{code, cpu_stopwatch, eval, eval_with};
+use super::{code, eval, eval_with};
 use crate::{Arguments, ErrorCode, Evaluator, FUNCTIONS, Formula, FormulaError, FormulaLimits, hostile};
+use cpu_time::ThreadTime;
 use quipu_spec::job::Scalar;
 use std::time::Duration;
 
@@ -108,9 +109,9 @@ fn every_pathological_formula_finishes_with_its_expected_outcome() {
     let cases = hostile::cases();
     assert_eq!(cases.len(), OUTCOMES.len());
     for (name, formula) in cases {
-        let spent = cpu_stopwatch();
+        let begun = ThreadTime::now();
         let result = eval(&formula);
-        let elapsed = spent();
+        let elapsed = begun.elapsed();
         assert!(elapsed < CASE_MAX, "{name} took {elapsed:?}");
         let outcome = OUTCOMES.iter().find(|(case, _)| *case == name).map(|(_, outcome)| *outcome);
         assert_eq!(Some(result.as_ref().err().map(|error| error.code)), outcome, "{name}: {result:?}");
@@ -138,9 +139,9 @@ fn pathological_formulas_within_the_limits_give_correct_values() {
 fn pathological_formulas_finish_when_limits_are_at_their_maximum() {
     let limits = ceiling();
     for (name, formula) in hostile::cases() {
-        let spent = cpu_stopwatch();
+        let begun = ThreadTime::now();
         drop(eval_within(&formula, &limits));
-        let elapsed = spent();
+        let elapsed = begun.elapsed();
         assert!(elapsed < Duration::from_secs(30), "{name} took {elapsed:?}");
     }
 }
@@ -222,7 +223,7 @@ fn calls_with_worst_case_arguments_finish_quickly() {
             rows = longer;
         }
         for row in rows {
-            let spent = cpu_stopwatch();
+            let begun = ThreadTime::now();
             match Evaluator::new(&formula, &[], &row, &limits).evaluate_once() {
                 Ok(Scalar::String(text)) => assert!(text.len() <= 32_768, "{call}: {} bytes", text.len()),
                 Ok(Scalar::Float(value)) if info.distribution_function().is_some() => {
@@ -231,7 +232,7 @@ fn calls_with_worst_case_arguments_finish_quickly() {
                 Ok(_) => {}
                 Err(error) => assert!(error.message.len() < 1_000, "{call}: {} bytes", error.message.len()),
             }
-            assert!(spent() < 5 * CASE_MAX, "{call}");
+            assert!(begun.elapsed() < 5 * CASE_MAX, "{call}");
         }
     }
 }

@@ -25,17 +25,6 @@ mod text;
 
 use super::{ErrorCode, Evaluator, Formula, FormulaError, FormulaLimits};
 use quipu_spec::job::Scalar;
-use std::time::{Duration, Instant};
-
-/// Returns a function that gives this thread's CPU time since this call, or the wall time if the system reports none.
-pub(crate) fn cpu_stopwatch() -> impl Fn() -> Duration {
-    fn used() -> Option<Duration> {
-        let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-        text.split_whitespace().next()?.parse().ok().map(Duration::from_nanos)
-    }
-    let (before, begun) = (used(), Instant::now());
-    move || used().zip(before).map_or_else(|| begun.elapsed(), |(now, before)| now.saturating_sub(before))
-}
 
 /// Parses and evaluates within the default limits.
 fn eval(text: &str) -> Result<Scalar, FormulaError> {

@@ -2,8 +2,8 @@
 
 use super::runtime::CompilerPermit;
 use super::{CallFailure, WasmFunction, instrument, survey};
-use crate::tests::cpu_stopwatch;
 use crate::{Definitions, define_module};
+use cpu_time::ThreadTime;
 use quipu_kernel::control::RunControl;
 use quipu_spec::job::ColumnType::{Float, Int};
 use std::sync::Arc;
@@ -191,11 +191,11 @@ fn endless_call_stops_at_deadline() {
     for body in ["(loop $again (br $again)) (i64.const 0)", "(return_call $f (local.get 0) (local.get 1))"] {
         let endless = function(&module("", body)).unwrap();
         assert_eq!(endless.call(&[0, 0], 100, None).0, Err(CallFailure::OutOfFuel));
-        let spent = cpu_stopwatch();
+        let begun = ThreadTime::now();
         let deadline = Instant::now() + Duration::from_millis(50);
         let control = Arc::new(RunControl::new(Some(deadline)));
         assert_eq!(endless.call(&[0, 0], 1 << 60, Some(&control)).0, Err(CallFailure::Interrupted));
-        assert!(spent() < Duration::from_secs(1), "{:?}", spent());
+        assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
     }
 }
 

@@ -15,11 +15,12 @@ use opentelemetry_sdk::trace::{
     BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanLimits,
 };
 use quipu_spec::ids::NodeId;
+use std::num::NonZeroU32;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Timeout for exporting a batch. After it, the batch's spans are lost.
+/// Default timeout for exporting a batch. After it, the batch's spans are lost.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long spans are collected into one batch.
 const EXPORT_PERIOD: Duration = Duration::from_secs(1);
@@ -77,7 +78,7 @@ pub fn start(
     let built = SpanExporter::builder()
         .with_tonic()
         .with_endpoint(endpoint)
-        .with_timeout(EXPORT_TIMEOUT)
+        .with_timeout(export_timeout())
         .with_retry_policy(retries)
         .build();
     let exporter = match built {
@@ -124,6 +125,13 @@ pub fn stop() {
     {
         tracing::debug!(%error, "the last spans were not exported");
     }
+}
+
+/// Returns the timeout for exporting a batch, which the standard variables give in milliseconds.
+fn export_timeout() -> Duration {
+    let names = ["OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "OTEL_EXPORTER_OTLP_TIMEOUT"];
+    let given = names.into_iter().find_map(|name| std::env::var(name).ok()?.trim().parse::<NonZeroU32>().ok());
+    given.map_or(EXPORT_TIMEOUT, |ms| Duration::from_millis(ms.get().into()))
 }
 
 /// Returns whether a span inherits its parent's sampling decision. `OTEL_TRACES_SAMPLER` can name a sampler that

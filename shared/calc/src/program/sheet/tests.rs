@@ -1,6 +1,7 @@
 //! Tests that a job with several formulas gives identical output on every tier and with any sharding.
 
 use super::super::{CompileError, JobProgram, ProgramInput, RunControl};
+use cpu_time::ThreadTime;
 use quipu_kernel::budget::ByteBudget;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
@@ -10,7 +11,7 @@ use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, OnError};
 use std::fmt::Write;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const TIERS: [TierChoice; 4] = [TierChoice::Auto, TierChoice::Evalexpr, TierChoice::Interpreter, TierChoice::Jit];
 
@@ -165,28 +166,18 @@ fn invalid_named_formulas_have_specific_errors() {
     assert!(message.starts_with("b: a can't be read"), "{message}");
 }
 
-/// Returns a function that gives this thread's CPU time since this call, or the wall time if the system reports none.
-fn cpu_stopwatch() -> impl Fn() -> Duration {
-    fn used() -> Option<Duration> {
-        let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-        text.split_whitespace().next()?.parse().ok().map(Duration::from_nanos)
-    }
-    let (before, begun) = (used(), Instant::now());
-    move || used().zip(before).map_or_else(|| begun.elapsed(), |(now, before)| now.saturating_sub(before))
-}
-
 #[test]
 fn job_with_thousands_of_formulas_fits_the_default_limits() {
     let mut spec = sweep(&[], r#","select":["last"]"#);
     spec.lets.insert("v0".into(), "i".into());
     spec.lets.extend((1..10_000).map(|at| (format!("v{at}"), format!("v{} + 1", at - 1))));
     spec.set.insert("last".into(), "v9999".into());
-    let spent = cpu_stopwatch();
+    let begun = ThreadTime::now();
     let program = compile(&spec, TierChoice::Interpreter).unwrap();
     assert_eq!(run(&program, &ProgramInput::Generated, 130, 1).0.lines().next(), Some("9959"));
     let limits = FormulaLimits { job_nodes_max: 1_000, ..FormulaLimits::default() };
     let error = JobProgram::compile(&spec, &limits, TierChoice::Auto).unwrap_err();
     assert_eq!(error.code(), Code::TooManyNodes);
     assert!(error.to_string().contains("limits.formula.job_nodes_max"), "{error}");
-    assert!(spent() < Duration::from_secs(60), "{:?}", spent());
+    assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", begun.elapsed());
 }

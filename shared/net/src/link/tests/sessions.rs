@@ -1,11 +1,13 @@
-use super::support::{Cluster, DEADLINE, WorkerProcess, bulk, lease, ping, ran_as_worker, trust_of, until, within};
+use super::support::{
+    Cluster, LONG_TIMEOUTS_ID, WorkerProcess, bulk, lease, long_timeouts, ping, ran_as_worker, trust_of, until, within,
+};
 use crate::link::{LinkConfig, LinkError, LinkEvent, LinkLimits, MasterLink, SendError};
 use crate::trust::{ClusterSecret, node_name};
 use crate::wire::{WorkerCommand, WorkerEvent};
 use nix::sys::signal::Signal;
 use quipu_spec::ids::{NodeId, Role};
 use ractor::message::SerializedMessage;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use uuid::Uuid;
 
 // The first line makes this test the main function of worker processes.
@@ -44,11 +46,6 @@ async fn frames_arrive_in_order_after_connect() {
     assert_eq!((stats.peers, stats.frames_received, stats.outbound_bytes), (1, 10_000, 0));
 }
 
-/// Returns limits whose idle and stall timeouts outlast every wait of a test, so neither can cause an awaited event.
-fn long_timeouts() -> LinkLimits {
-    LinkLimits { idle_timeout: 10 * DEADLINE, write_stall_timeout: 10 * DEADLINE, ..LinkLimits::default() }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn master_detects_a_killed_worker_at_once() {
     let cluster = Cluster::start(long_timeouts()).await;
@@ -62,14 +59,13 @@ async fn master_detects_a_killed_worker_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn workers_learn_of_leader_change_quickly() {
-    let cluster = Cluster::start(LinkLimits::default()).await;
-    let _worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
+async fn workers_learn_of_leader_change_without_a_timeout() {
+    let cluster = Cluster::start(long_timeouts()).await;
+    let _worker = WorkerProcess::start(&cluster, LONG_TIMEOUTS_ID, Uuid::new_v4());
     let (mut peer, _) = cluster.connected().await;
     cluster.round_trip(peer, 1).await;
     for (leads, expected) in [(Some(7), 7), (None, 0), (Some(9), 9)] {
         *cluster.leads.lock() = leads;
-        let begun = Instant::now();
         cluster.master.close_all();
         cluster.disconnected(peer).await;
         (peer, _) = cluster.connected().await;
@@ -79,8 +75,6 @@ async fn workers_learn_of_leader_change_quickly() {
             }
             other => panic!("expected the status that the worker received, got {other:?}"),
         }
-        // The bound is ten times the usual duration.
-        assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
     }
 }
 

@@ -281,6 +281,22 @@ impl Drop for WorkerProcess {
     }
 }
 
+/// The id of a worker process that uses [`long_timeouts`].
+pub(super) const LONG_TIMEOUTS_ID: &str = "worker-long-timeouts";
+
+/// Returns limits whose timeouts and longest pause outlast every wait of a test, so none can cause an awaited event.
+pub(super) fn long_timeouts() -> LinkLimits {
+    let long = 10 * DEADLINE;
+    LinkLimits {
+        handshake_timeout: long,
+        preauth_timeout: long,
+        idle_timeout: long,
+        write_stall_timeout: long,
+        redial_pause_max: long,
+        ..LinkLimits::default()
+    }
+}
+
 /// Runs a worker if this process was started as one. The worker exits when its parent's end of stdin closes.
 pub(super) fn ran_as_worker() -> bool {
     let Ok(secret) = std::env::var("LINK_TEST_SECRET") else { return false };
@@ -295,14 +311,18 @@ pub(super) fn ran_as_worker() -> bool {
         std::env::var("LINK_TEST_MASTERS").unwrap().split(',').map(|address| address.parse().unwrap()).collect();
     let trust = trust_of(&secret, node_name(Role::Worker, &id, boot_id));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(serve(trust, masters));
+    let limits = if id.as_str() == LONG_TIMEOUTS_ID {
+        long_timeouts()
+    } else {
+        LinkLimits { idle_timeout: Duration::from_secs(6), ..LinkLimits::default() }
+    };
+    runtime.block_on(serve(trust, masters, limits));
     true
 }
 
 /// Answers each acknowledgement with `ShardAccepted`, and `FetchOutput` with `offset` bytes. Echoes the term of a
 /// replicated master on connect.
-async fn serve(trust: Arc<NodeTrust>, masters: BTreeSet<SocketAddr>) {
-    let limits = LinkLimits { idle_timeout: Duration::from_secs(6), ..LinkLimits::default() };
+async fn serve(trust: Arc<NodeTrust>, masters: BTreeSet<SocketAddr>, limits: LinkLimits) {
     let (_keep, masters) = watch::channel(masters);
     let link = WorkerLink::start(LinkConfig { limits, ..LinkConfig::new(trust) }, masters).await.unwrap();
     while let Some(event) = link.recv().await {
