@@ -10,6 +10,7 @@ mod late;
 mod overlap;
 mod repeat;
 pub mod split;
+mod text_file;
 mod text_types;
 
 pub use direct::{WorkerRun, copied_group_rows};

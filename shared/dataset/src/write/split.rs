@@ -2,6 +2,7 @@
 //!
 //! A job's results are bit-identical wherever they are computed, so the files split from them are bit-identical too.
 
+use super::text_file::TextFile;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Date32Type;
 use arrow_array::{Array, RecordBatch, UInt32Array, downcast_integer_array};
@@ -16,7 +17,7 @@ use quipu_spec::dataset::NO_VALUE;
 use quipu_spec::job::{RowFormat, Scalar};
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, IoSlice, Read};
 
 /// Buffered rows are written to files once they reach this many bytes.
 const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -71,16 +72,36 @@ impl Splitter {
     }
 
     /// Like [`Self::split`], for results that are already in memory. Parquet row groups are sliced from the buffer
-    /// without copying.
+    /// without copying, and text that makes one file is not parsed into fields.
     pub fn split_buffer(&self, mut results: impl Buf, sink: FileSink<'_>) -> io::Result<()> {
         if self.format != RowFormat::Parquet {
-            return self.split(results.reader(), sink);
+            return match self.as_one_file(&results) {
+                Some(file) => sink("", &file.bytes, file.rows),
+                None => self.split(results.reader(), sink),
+            };
         }
         let mut groups = || {
             let len = results.has_remaining().then(|| results.try_get_u64_le()).transpose()?;
             Ok(len.map(|len| results.copy_to_bytes(results.remaining().min(len as usize))))
         };
         self.split_parquet(&mut groups, sink)
+    }
+
+    /// Returns the only file of text results, or `None` if they need [`Self::split`].
+    fn as_one_file(&self, results: &dyn Buf) -> Option<TextFile> {
+        // A shard's results are a header and its rows.
+        let mut chunks = [IoSlice::new(&[]); 2];
+        results.chunks_vectored(&mut chunks);
+        let bytes: usize = chunks.iter().map(|chunk| chunk.len()).sum();
+        if !self.partition_by.is_empty() || results.remaining() != bytes || bytes >= HELD_BYTES_MAX {
+            return None;
+        }
+        let chunks = [&*chunks[0], &*chunks[1]];
+        let file = match self.format {
+            RowFormat::Csv => TextFile::from_csv(&chunks, self.delimiter),
+            _ => TextFile::from_lines(&chunks),
+        };
+        file.filter(|file| (1..=self.file_rows).contains(&file.rows))
     }
 
     /// Calls `next` to buffer rows until it returns false, and passes each partition's buffered rows through `encode`
