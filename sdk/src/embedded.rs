@@ -1,7 +1,8 @@
 //! An in-process cluster: the same master and worker actors as in a real cluster, without listeners or configuration
 //! files.
 
-use quipu_api::service::{Code, JobService, ServiceError};
+use crate::service::JobService;
+use quipu_api::service::{self as parts, Code, ServiceError};
 use quipu_dataset::SharedStorage;
 use quipu_master_core::dispatcher::{DispatcherHandle, WorkerConnection};
 use quipu_master_core::jobs::admission::Admission;
@@ -124,6 +125,12 @@ impl Embedded {
     /// Returns the cluster as a [`JobService`].
     pub fn service(&self) -> Arc<dyn JobService> {
         Arc::clone(&self.service) as Arc<dyn JobService>
+    }
+
+    /// Returns the service as the traits that Quipu's own crates take.
+    #[doc(hidden)]
+    pub fn parts(&self) -> Arc<dyn parts::JobService> {
+        Arc::clone(&self.service) as Arc<dyn parts::JobService>
     }
 
     /// Stops the cluster, and cancels its unfinished jobs.

@@ -8,13 +8,13 @@
 pub mod client;
 pub mod embedded;
 mod library;
+pub mod service;
 
 pub use library::cluster::{Cluster, Running};
 pub use library::error::Error;
 pub use library::jobs::{Job, Map, Sample, Sweep};
 pub use library::output::Output;
 pub use quipu_api::eval::{EvalNote, EvalRequest, EvalSubject, Evaluated, Evaluation, Variables};
-pub use quipu_api::service;
 pub use quipu_api::workbook::{WorkbookInput, WorkbookRequest};
 pub use quipu_calc::render::{EvalFailure, EvalOutcome, EvalResult};
 /// Reads and writes tables as the command line does: patterns, URLs, compression, CSV dialects and spreadsheets.

@@ -128,13 +128,13 @@ impl Session {
         let cluster = cluster::open(context.config(), context.ui.clone(), context.trace).await?;
         context.ui.host.iter().for_each(|host| host.stop_later(&cluster));
         let planner = Planner {
-            service: Arc::clone(cluster.service()),
+            service: Arc::clone(cluster.parts()),
             is_remote: context.config().client.cluster.is_some(),
             config: Arc::new(context.config().clone()),
             opener: context.table_opener(),
         };
         Ok(Self {
-            service: Arc::clone(cluster.service()),
+            service: Arc::clone(cluster.parts()),
             _cluster: Some(cluster),
             remote: context.config().client.cluster.is_some(),
             ui: context.ui.clone(),

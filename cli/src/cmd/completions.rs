@@ -138,7 +138,7 @@ fn ask(question: impl AsyncFnOnce(&dyn JobService) -> Words) -> Vec<String> {
         config.client.cluster.as_ref()?;
         let trace = quipu_node::telemetry::new_trace(0.0);
         let cluster = cluster::open(&config, Terminal::detect(&cli.globals), trace).await.ok()?;
-        tokio::time::timeout(TIMEOUT, question(&**cluster.service())).await.ok()?.ok()
+        tokio::time::timeout(TIMEOUT, question(&**cluster.parts())).await.ok()?.ok()
     };
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return Vec::new() };
     let words = runtime.block_on(answer);

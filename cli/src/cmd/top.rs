@@ -33,6 +33,6 @@ impl TopArgs {
         let cluster =
             cluster::open(context.config(), Terminal { quiet: true, ..context.ui.clone() }, context.trace).await?;
         let url = context.config().client.cluster.clone().unwrap_or_default();
-        top::run(Arc::clone(cluster.service()), url, colour).await
+        top::run(Arc::clone(cluster.parts()), url, colour).await
     }
 }

@@ -1,4 +1,4 @@
-//! The HTTP client: a remote cluster as a [`JobService`](quipu_api::service::JobService).
+//! The HTTP client: a remote cluster as a [`JobService`](crate::service::JobService).
 //!
 //! Every request except an upload is retried for a few seconds after a lost connection. A submission keeps its idempotency
 //! key, which is chosen before the first attempt, so no job is created twice. If a master is over a limit, a request is

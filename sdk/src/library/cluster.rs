@@ -4,11 +4,13 @@ use crate::client::{ClientConfig, HttpClient};
 use crate::embedded::Embedded;
 use crate::library::error::Error;
 use crate::library::output::Output;
+use crate::service::JobService;
+use crate::service::flat::PartsAdapter;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use quipu_api::driver::{self, EvalRunner};
 use quipu_api::eval::{EvalRequest, Evaluated, Outcome};
-use quipu_api::service::{JobService, JobView, ServiceError, SubmitRequest};
+use quipu_api::service::{self as parts, JobView, ServiceError, SubmitRequest};
 use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::render::EvalOutcome;
 use quipu_node::config::{Config, LimitsConfig, WorkerConfig};
@@ -22,6 +24,8 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct Cluster {
     service: Arc<dyn JobService>,
+    /// The same service as `service`.
+    parts: Arc<dyn parts::JobService>,
     /// The embedded cluster, if any. It lives as long as the last handle.
     embedded: Option<Arc<Embedded>>,
     /// The limits under which this process reads tables and formulas.
@@ -40,12 +44,12 @@ impl Cluster {
     pub async fn embedded_within(worker: &WorkerConfig, limits: &LimitsConfig) -> Result<Self, Error> {
         let embedded = Embedded::start(worker, limits).await?;
         let config = Arc::new(Config { worker: worker.clone(), limits: limits.clone(), ..Config::default() });
-        Ok(Self { service: embedded.service(), embedded: Some(Arc::new(embedded)), config })
+        Ok(Self { service: embedded.service(), parts: embedded.parts(), embedded: Some(Arc::new(embedded)), config })
     }
 
     /// Wraps any implementation of [`JobService`].
     pub fn over(service: Arc<dyn JobService>) -> Self {
-        Self { service, embedded: None, config: Arc::default() }
+        Self { parts: Arc::new(PartsAdapter(Arc::clone(&service))), service, embedded: None, config: Arc::default() }
     }
 
     /// Creates a handle to a remote cluster's HTTP API. No request is sent yet.
@@ -65,6 +69,12 @@ impl Cluster {
         &self.service
     }
 
+    /// Returns the service as the traits that Quipu's own crates take.
+    #[doc(hidden)]
+    pub fn parts(&self) -> &Arc<dyn parts::JobService> {
+        &self.parts
+    }
+
     pub(super) fn is_embedded(&self) -> bool {
         self.embedded.is_some()
     }
@@ -82,7 +92,7 @@ impl Cluster {
         let formulas: Vec<String> = formulas.into_iter().map(Into::into).collect();
         let spec =
             JobSpec { on_error: OnError::Null, format: RowFormat::Ndjson, ..JobSpec::new(JobKind::Eval { formulas }) };
-        driver::evaluate(&*self.service, spec, &mut InMemory(self)).await
+        driver::evaluate(&*self.parts, spec, &mut InMemory(self)).await
     }
 
     /// Evaluates formulas with variables, as `POST /v1/eval` does. Returns their outcomes and the warnings about them.
@@ -99,7 +109,7 @@ impl Cluster {
             token: None,
         };
         let JobView { id, warnings, .. } = self.service.submit(request).await?;
-        Ok(Running { id, warnings, service: Arc::clone(&self.service), _tables: None })
+        Ok(Running { id, warnings, service: Arc::clone(&self.parts), _tables: None })
     }
 
     /// Runs a job to completion, and keeps its whole output in memory.
@@ -131,7 +141,7 @@ pub struct Running {
     id: JobId,
     /// The job's warnings, which only the response to the submission carries.
     warnings: Vec<String>,
-    service: Arc<dyn JobService>,
+    service: Arc<dyn parts::JobService>,
     /// Keeps the temporary copies of the job's tables alive.
     _tables: Option<Box<JobTables>>,
 }

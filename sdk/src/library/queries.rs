@@ -29,7 +29,7 @@ impl Cluster {
         }
         let resolution = if query.output.is_some() { Resolution::Frozen } else { Resolution::Foreground };
         let PreparedJob { spec, tables: _tables, .. } = self.prepare(query, resolution).await?;
-        let mut spec = bind_totals(&**self.service(), spec).await?;
+        let mut spec = bind_totals(&**self.parts(), spec).await?;
         match query.output.is_none().then(|| take_row_window(&mut spec, query.limit)).flatten() {
             Some(window) => self.run_window(spec, &window).await,
             None => self.run(spec).await,
@@ -46,7 +46,7 @@ impl Cluster {
         let resolution = if waits { Resolution::AfterDependencies } else { Resolution::FirstRun };
         let PreparedJob { mut spec, tables, .. } = self.prepare(query, resolution).await?;
         if self.is_embedded() {
-            spec = bind_totals(&**self.service(), spec).await?;
+            spec = bind_totals(&**self.parts(), spec).await?;
         }
         Ok(self.submit(spec).await?.keeping(tables))
     }
@@ -55,7 +55,7 @@ impl Cluster {
     pub(super) fn planner(&self) -> (Planner, Arc<CollectedWarnings>) {
         let (config, warnings) = (self.config(), Arc::new(CollectedWarnings::default()));
         let opener = TableOpener::for_user(&config.limits, Cancel::default(), warnings.clone());
-        let planner = Planner { service: Arc::clone(self.service()), is_remote: !self.is_embedded(), config, opener };
+        let planner = Planner { service: Arc::clone(self.parts()), is_remote: !self.is_embedded(), config, opener };
         (planner, warnings)
     }
 

@@ -51,12 +51,12 @@ impl Recorder {
     /// Returns the names of the results.
     async fn run_workbook(&mut self, request: WorkbookRequest) -> Result<Vec<String>, Error> {
         let (plan, tables) = request.plan(&FormulaLimits::default(), |_| {});
-        let run = WorkbookRun::start(Arc::clone(self.cluster.service()), Namespace::default(), &plan, tables).await?;
+        let run = WorkbookRun::start(Arc::clone(self.cluster.parts()), Namespace::default(), &plan, tables).await?;
         Ok(run.run(&plan.passes, self).await?.into_iter().map(|(name, ())| name).collect())
     }
 
     async fn evaluate(&mut self, spec: JobSpec) -> Result<(), Error> {
-        let service = Arc::clone(self.cluster.service());
+        let service = Arc::clone(self.cluster.parts());
         driver::evaluate(&*service, spec, self).await
     }
 }
@@ -166,7 +166,7 @@ async fn collecting_results_fails_when_memory_cannot_be_reserved() {
     let cluster = Cluster::embedded(1).await.unwrap();
     let job = cluster.submit(sums(1)).await.unwrap().id();
     let refusal = ServiceError::new(Code::RequestTooLarge, "no memory");
-    let output = driver::collect_results(&**cluster.service(), job, |_| Err(refusal.clone())).await;
+    let output = driver::collect_results(&**cluster.parts(), job, |_| Err(refusal.clone())).await;
     assert_eq!(output, Err(refusal));
 }
 

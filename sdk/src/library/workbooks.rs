@@ -68,7 +68,7 @@ impl Cluster {
     }
 
     async fn function_library(&self, namespace: &Namespace) -> Result<FunctionLibrary, ServiceError> {
-        let functions = self.service().functions(Some(namespace)).await?;
+        let functions = self.parts().functions(Some(namespace)).await?;
         Ok(functions.into_iter().map(|function| function.definition).collect())
     }
 
@@ -78,7 +78,7 @@ impl Cluster {
         plan: &BookPlan,
         tables: WorkbookTables,
     ) -> Result<BTreeMap<String, Output>, Error> {
-        let run = WorkbookRun::start(Arc::clone(self.service()), namespace, plan, tables).await?;
+        let run = WorkbookRun::start(Arc::clone(self.parts()), namespace, plan, tables).await?;
         let results = run.run(&plan.passes, &mut InMemoryPasses(self)).await?;
         Ok(results.into_iter().collect())
     }
@@ -121,6 +121,7 @@ impl PassRunner for InMemoryPasses<'_> {
 #[cfg(test)]
 mod tests {
     use crate::{Cluster, WorkbookRequest};
+    use quipu_spec::error::Code;
     use serde_json::{Value, json};
 
     const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/workbook");
@@ -144,6 +145,15 @@ mod tests {
         let files = [("rates.csv".into(), "currency,rate\nEUR,2.0\nGBP,2.5\n".into())].into();
         let doubled = WorkbookRequest { files, ..request("include = 'sales.toml'") };
         assert_eq!(revenues(doubled).await, json!([25.0, 125.0, 100.0, 250.0]));
+    }
+
+    #[tokio::test]
+    async fn refused_workbook_also_has_the_code_of_a_query() {
+        let cluster = Cluster::embedded(1).await.unwrap();
+        let outcome = cluster.run_workbook_in(EXAMPLE, request("input.paths = 'sales.csv'\nset.y = 'z'")).await;
+        let error = outcome.err().unwrap();
+        assert_eq!(error.code(), Some(Code::BadWorkbook.into()));
+        assert_eq!(error.query_code(), Some(Code::UnknownVariable.into()));
     }
 
     #[tokio::test]

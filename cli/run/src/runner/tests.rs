@@ -35,7 +35,7 @@ async fn run_into(session: &Session, path: &Path) -> Result<JobView, Failure> {
 async fn embedded() -> (Embedded, Arc<ServiceSpy>) {
     let worker = WorkerConfig { slots: 1, ..WorkerConfig::default() };
     let cluster = Embedded::start(&worker, &LimitsConfig::default()).await.unwrap();
-    let spy = ServiceSpy::new(cluster.service());
+    let spy = ServiceSpy::new(cluster.parts());
     (cluster, spy)
 }
 

@@ -2,6 +2,7 @@
 
 use super::{client, start, timeouts};
 use crate::client::{ClientConfig, HttpClient};
+use crate::service::JobService;
 use quipu_api::driver::evaluate_synchronously;
 use quipu_api::eval::{CheckRequest, EvalRequest, EvalSubject, Evaluation, Variables};
 use quipu_api::service::ErrorKind;

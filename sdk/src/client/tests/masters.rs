@@ -2,6 +2,7 @@
 
 use super::{DEADLINE, Lose, TOKEN, closed_port, lossy_proxy, start, submit_request, timeouts};
 use crate::client::{ClientConfig, ClientTimeouts, ELECTION_TIMEOUT, HttpClient};
+use crate::service::JobService;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use quipu_api::service::{Code, ErrorKind, ServiceError};

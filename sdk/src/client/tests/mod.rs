@@ -1,6 +1,4 @@
 //! Tests of the client against a real server and master, directly and through a proxy that drops connections.
-//!
-//! Most files import no part of `JobService`, which checks that a program can call the client without one.
 
 mod eval;
 mod masters;
@@ -8,6 +6,7 @@ mod queue;
 mod restart;
 
 use super::{ClientConfig, ClientTimeouts, HttpClient};
+use crate::service::JobService;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quipu_api::service::{

@@ -2,8 +2,9 @@
 
 use super::{DEADLINE, Lose, Server, client, lossy_proxy, page, start, start_on, stub, submit_request};
 use crate::client::batch;
+use crate::service::JobService;
 use quipu_api::detail::JobTally;
-use quipu_api::service::{Code, ErrorKind, JobQuery, JobState, ScheduleChange, StatusService, SubmitRequest};
+use quipu_api::service::{Code, ErrorKind, JobQuery, JobState, ScheduleChange, SubmitRequest};
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::{JobKind, ScheduleSpec};
 use quipu_test_master::JobLog;

@@ -2,6 +2,7 @@
 
 use super::{DEADLINE, Lose, TOKEN, lossy_proxy, start, stub, submit_request, timeouts};
 use crate::client::{ClientConfig, ClientTimeouts, HttpClient};
+use crate::service::JobService;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use parking_lot::Mutex;

@@ -30,29 +30,19 @@ pub trait ClusterService: Send + Sync + 'static {
     /// Removes a node that has left or was lost from the list of nodes.
     async fn forget_node(&self, node: NodeId) -> Result<(), ServiceError>;
     /// Immediately expels a worker that joined with a token.
-    async fn revoke_node(&self, _node: NodeId) -> Result<(), ServiceError> {
-        Err(ServiceError::new(Code::NoJoining, "this cluster takes no further workers"))
-    }
+    async fn revoke_node(&self, node: NodeId) -> Result<(), ServiceError>;
     /// Returns the number of workers that the cluster wants.
-    async fn scale(&self, _bounds: ScaleBounds) -> Result<ScaleView, ServiceError> {
-        Err(ServiceError::new(Code::NoSuchRoute, "this service does not estimate the number of workers"))
-    }
+    async fn scale(&self, bounds: ScaleBounds) -> Result<ScaleView, ServiceError>;
     /// Returns the masters that share the job log; empty if the log is not replicated.
-    async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {
-        Ok(Vec::new())
-    }
+    async fn masters(&self) -> Result<Vec<MasterView>, ServiceError>;
     /// Returns the masters as the contacted master sees them. Works even while there is no leader.
     async fn masters_at_hand(&self) -> Result<Vec<MasterView>, ServiceError> {
         self.masters().await
     }
     /// Promotes a master to a voter, removes it from the cluster, or transfers leadership to it.
-    async fn change_master(&self, _master: String, _change: MasterChange) -> Result<(), ServiceError> {
-        Err(ServiceError::new(Code::MastersStay, "this cluster has a single master, whose job log is not replicated"))
-    }
+    async fn change_master(&self, master: String, change: MasterChange) -> Result<(), ServiceError>;
     /// Streams a consistent snapshot of everything that the cluster stores, in the format of `quipu store import`.
-    async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
-        Err(no_backup())
-    }
+    async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError>;
 }
 
 pub fn no_backup() -> ServiceError {

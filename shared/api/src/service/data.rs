@@ -4,7 +4,6 @@ use crate::storage::{NamespaceStorage, Upload};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt, TryStreamExt};
 use quipu_spec::access::Namespace;
 use quipu_spec::error::ServiceError;
 use quipu_spec::ids::JobId;
@@ -21,16 +20,7 @@ pub trait DataService: Send + Sync + 'static {
         &self,
         job: JobId,
         offset: u64,
-    ) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
-        let mut left = offset;
-        let rest = self.results(job).await?.map_ok(move |mut chunk| {
-            let skipped = left.min(chunk.len() as u64);
-            left -= skipped;
-            // `skipped` is at most the chunk's length.
-            chunk.split_off(skipped as usize)
-        });
-        Ok(rest.try_filter(|chunk| std::future::ready(!chunk.is_empty())).boxed())
-    }
+    ) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError>;
     /// Stores a table's bytes for a later `map` in this namespace.
     async fn upload(
         &self,
@@ -50,7 +40,5 @@ pub trait DataService: Send + Sync + 'static {
     ) -> Result<Upload, ServiceError>;
     /// Returns the directories and URLs that the jobs of a namespace may read in place and write; by default the
     /// caller's.
-    async fn storage(&self, _namespace: Option<&Namespace>) -> Result<NamespaceStorage, ServiceError> {
-        Ok(NamespaceStorage::default())
-    }
+    async fn storage(&self, namespace: Option<&Namespace>) -> Result<NamespaceStorage, ServiceError>;
 }

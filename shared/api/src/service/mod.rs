@@ -24,9 +24,6 @@ pub use functions::FunctionService;
 pub use queue::QueueService;
 pub use quipu_spec::error::{Code, CodeText, ErrorKind, FormulaPosition, ServiceError};
 pub use quipu_spec::scheduling::{BreakerState, NO_WORKER, ShardCounts};
-// An alias that is kept for compatibility with an earlier release.
-#[doc(hidden)]
-pub use quipu_spec::error::FormulaPosition as Place;
 pub use schedules::ScheduleService;
 pub use status::StatusService;
 pub use tokens::TokenService;

@@ -4,7 +4,7 @@ use crate::job::{JobView, SubmitRequest};
 use crate::selection::{ChangedJobs, JobChange, JobSelection};
 use async_trait::async_trait;
 use quipu_spec::access::Namespace;
-use quipu_spec::error::{Code, ServiceError};
+use quipu_spec::error::ServiceError;
 use quipu_spec::ids::JobId;
 
 /// Submits jobs, and changes or removes them.
@@ -28,12 +28,10 @@ pub trait QueueService: Send + Sync + 'static {
     /// default, a small job is verified in full and a large job in part.
     async fn verify(
         &self,
-        _job: JobId,
-        _permille: Option<u32>,
-        _idempotency_key: Option<String>,
-    ) -> Result<JobView, ServiceError> {
-        Err(ServiceError::new(Code::NotVerifiable, "this cluster keeps no results to compare with"))
-    }
+        job: JobId,
+        permille: Option<u32>,
+        idempotency_key: Option<String>,
+    ) -> Result<JobView, ServiceError>;
     /// Cancels a job, and returns once its end is durable. A job that has already finished is not an error.
     async fn cancel(&self, job: JobId) -> Result<(), ServiceError>;
     /// Removes a finished job with its results. Fails with [`ErrorKind::Conflict`](super::ErrorKind::Conflict) if the

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use quipu_spec::access::{IssuedJoinToken, IssuedToken, JoinTokenView, NewJoinToken, NewToken, TokenView};
-use quipu_spec::error::{Code, ServiceError};
+use quipu_spec::error::ServiceError;
 use quipu_spec::ids::TokenId;
 
 /// Issues and revokes the tokens of clients and of joining workers.
@@ -14,11 +14,7 @@ pub trait TokenService: Send + Sync + 'static {
     /// Revokes a token immediately.
     async fn revoke_token(&self, token: TokenId) -> Result<(), ServiceError>;
     /// Creates a token with which workers join without the cluster's secret. Only its digest is stored.
-    async fn add_join_token(&self, _token: NewJoinToken) -> Result<IssuedJoinToken, ServiceError> {
-        Err(ServiceError::new(Code::NoJoining, "this cluster takes no further workers"))
-    }
+    async fn add_join_token(&self, token: NewJoinToken) -> Result<IssuedJoinToken, ServiceError>;
     /// Returns the join tokens that are neither used up nor expired.
-    async fn join_tokens(&self) -> Result<Vec<JoinTokenView>, ServiceError> {
-        Ok(Vec::new())
-    }
+    async fn join_tokens(&self) -> Result<Vec<JoinTokenView>, ServiceError>;
 }
