@@ -41,4 +41,9 @@ impl Error {
         };
         Some(code.into())
     }
+
+    /// Like [`Self::code`], but for a refused workbook returns the code that its first mistake has in a query.
+    pub fn query_code(&self) -> Option<CodeText> {
+        self.code().map(|code| code.query_code().map_or(code, CodeText::from))
+    }
 }

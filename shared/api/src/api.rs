@@ -221,6 +221,10 @@ pub struct Problem {
     /// Stable code, such as `unknown_variable`.
     #[schema(value_type = String)]
     pub code: CodeText,
+    /// With `bad_workbook`, the code that the workbook's first mistake has in a query.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub query_code: Option<CodeText>,
     /// Machine-readable kind; some kinds share a status.
     pub kind: ErrorKind,
     /// The formula, line and column of the error, if it has a position.
@@ -237,6 +241,7 @@ impl Problem {
             status,
             detail: error.message.clone(),
             code: error.code.clone(),
+            query_code: error.code.query_code().map(CodeText::from),
             kind: error.kind,
             place: error.place.clone(),
         }
@@ -244,7 +249,8 @@ impl Problem {
 
     /// Returns the error that this problem describes.
     pub fn into_error(self, retry_after_s: Option<u64>) -> ServiceError {
-        ServiceError { kind: self.kind, code: self.code, message: self.detail, place: self.place, retry_after_s }
+        let code = self.code.with_query_code(self.query_code.and_then(|code| code.parse().ok()));
+        ServiceError { kind: self.kind, code, message: self.detail, place: self.place, retry_after_s }
     }
 }
 

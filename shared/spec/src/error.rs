@@ -5,8 +5,9 @@
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::str::FromStr;
 
@@ -444,31 +445,74 @@ impl<'de> Deserialize<'de> for Code {
 
 /// The text of a [`Code`] in a serialised error, which may be a code that only newer versions know. Local errors
 /// convert their `Code` with `into`. The text is empty for an error that is only counted.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+///
+/// Only the text is compared and serialised.
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct CodeText(Cow<'static, str>);
+pub struct CodeText {
+    text: Box<str>,
+    /// This is not a field of [`ServiceError`], because programs build that with struct expressions.
+    #[serde(skip)]
+    query_code: Option<Code>,
+}
 
 impl CodeText {
     /// Wraps a code received from another process.
     pub fn received(text: impl Into<String>) -> Self {
-        Self(Cow::Owned(text.into()))
+        Self { text: text.into().into_boxed_str(), query_code: None }
     }
 
     /// Returns the text.
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.text
+    }
+
+    /// Sets [`Self::query_code`].
+    pub fn with_query_code(self, query_code: Option<Code>) -> Self {
+        Self { query_code, ..self }
+    }
+
+    /// If this is the code of a refused workbook, returns the code that its first mistake has in a query.
+    pub fn query_code(&self) -> Option<Code> {
+        self.query_code
+    }
+}
+
+impl PartialEq for CodeText {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for CodeText {}
+
+impl PartialOrd for CodeText {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for CodeText {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.text.cmp(&other.text)
+    }
+}
+
+impl Hash for CodeText {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.text.hash(state);
     }
 }
 
 impl From<Code> for CodeText {
     fn from(code: Code) -> Self {
-        Self(Cow::Borrowed(code.as_str()))
+        Self { text: code.as_str().into(), query_code: None }
     }
 }
 
 impl From<CodeText> for String {
     fn from(code: CodeText) -> Self {
-        code.0.into_owned()
+        code.text.into_string()
     }
 }
 
@@ -476,13 +520,13 @@ impl Deref for CodeText {
     type Target = str;
 
     fn deref(&self) -> &str {
-        &self.0
+        &self.text
     }
 }
 
 impl PartialEq<&str> for CodeText {
     fn eq(&self, other: &&str) -> bool {
-        self.0 == *other
+        self.as_str() == *other
     }
 }
 

@@ -79,7 +79,10 @@ impl WorkbookRun {
         if plan.passes.is_empty() {
             let errors = plan.errors.iter().map(ToString::to_string).reduce(|all, next| format!("{all}\n{next}"));
             let lacks = || "the workbook's table, or that of a lookup, is not given".to_owned();
-            return Err(ServiceError::new(Code::BadWorkbook, errors.unwrap_or_else(lacks)));
+            let query_code =
+                plan.errors.first().map_or(Some(Code::UnreadableTable), |first| first.query_code.parse().ok());
+            let error = ServiceError::new(Code::BadWorkbook, errors.unwrap_or_else(lacks));
+            return Err(ServiceError { code: error.code.with_query_code(query_code), ..error });
         }
         let input = tables.input.unwrap_or(TableInput::Uploaded { digest: String::new() });
         let (lookups, warnings) = (tables.lookups, tables.warnings);

@@ -25,6 +25,8 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 /// The metadata key for the error code, which is the same as in problem+json.
 const CODE_KEY: &str = "quipu-code";
+/// The metadata key for the `query_code` of problem+json.
+const QUERY_CODE_KEY: &str = "quipu-query-code";
 /// The domain of these error codes in a status's `ErrorInfo`.
 const DOMAIN: &str = "quipu";
 /// The maximum nesting depth of tuples in a value. The limits on formulas are far lower.
@@ -63,6 +65,9 @@ pub(super) fn status_of(error: &ServiceError) -> Status {
     let mut metadata = MetadataMap::new();
     if let Ok(code) = MetadataValue::try_from(error.code.as_str()) {
         metadata.insert(CODE_KEY, code);
+    }
+    if let Some(code) = error.code.query_code() {
+        metadata.insert(QUERY_CODE_KEY, MetadataValue::from_static(code.as_str()));
     }
     Status::with_error_details_and_metadata(code_of(error.kind), shortened(&error.message), details, metadata)
 }

@@ -8,7 +8,7 @@ use crate::http::grpc::proto::quipu_client::QuipuClient;
 use crate::http::grpc::proto::{
     AllowedVariables, CancelRequest, CheckRequest, ColumnType, EvalRequest, EvaluateRequest, Evaluation, Evaluations,
     Formulas, FunctionSet, GetJobRequest, JobState, ResultsRequest, Rows, SubmitRequest, Symbols, Tuple, Value,
-    WatchRequest, eval_outcome, eval_request, submit_request, value,
+    WatchRequest, WorkbookCall, eval_outcome, eval_request, submit_request, value,
 };
 use futures_util::{StreamExt, stream};
 use quipu_api::service::{self, ErrorKind};
@@ -546,4 +546,14 @@ async fn responses_carry_formula_warnings() {
     assert_eq!(job.warnings, notes);
     let later = client.get_job(ours(GetJobRequest { id: job.id, with_warnings: true })).await.unwrap().into_inner();
     assert_eq!(later.warnings, notes);
+}
+
+#[tokio::test]
+async fn refused_workbook_also_has_the_code_of_a_query() {
+    let server = start(|_| ()).await;
+    let request_json = r#"{"workbook": "reduce.n = 'mode(x)'"}"#.into();
+    let call = WorkbookCall { request_json, idempotency_key: String::new() };
+    let status = client(&server).await.run_workbook(ours(call)).await.unwrap_err();
+    assert_eq!(code(&status), "bad_workbook");
+    assert_eq!(status.metadata().get("quipu-query-code").unwrap(), "unknown_reduction");
 }
