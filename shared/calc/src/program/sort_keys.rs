@@ -31,7 +31,9 @@ pub fn sort_column(key: &SortKey, names: &[&str]) -> Result<usize, CompileError>
 
 pub(super) fn no_sort_column(key: &SortKey, names: &[&str]) -> CompileError {
     let (wanted, known) = (bare_key(&key.column), names.join(", "));
-    refuse(Code::BadName)(&format!("there is no column {wanted:.80} to sort by; the output has {known:.400}"))
+    let hint = wanted.rsplit_once(':').map(|(_, word)| format!(" (a direction is :asc or :desc, not :{word:.20})"));
+    let hint = hint.unwrap_or_default();
+    refuse(Code::BadName)(&format!("there is no column {wanted:.80} to sort by{hint}; the output has {known:.400}"))
 }
 
 pub(super) fn too_many_sort_formulas() -> CompileError {
