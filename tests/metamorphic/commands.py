@@ -255,6 +255,9 @@ def command_of(job: Job) -> Command:
     computed = computed_of(job)
     if extra := job.value("extra column"):
         computed["extra"] = extra
+    if replacement := job.value("replaced column"):
+        name, formula = replacement.split("=", 1)
+        computed[variable_of(headers[name])] = formula
     if job.options & {"--set", "--file"} or extra:
         in_file = {name for name in computed if "--file" in job and (name == "by_file" or "--set" not in job)}
         for name in sorted(computed.keys() - in_file):

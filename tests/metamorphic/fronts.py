@@ -32,6 +32,12 @@ COPIED_DIALECT = [name for name, option in OPTIONS.items() if "--shared" in opti
 # A syntax error, an unknown name, an unknown function, a wrong type, and a row that fails.
 FAULTS = ["{qty} * (", "no_such_column + 1", "no_such_function({qty})", "{price} && true", "1 % ({qty} - {qty})"]
 FAULT_SHARE = 0.25
+# Formulas that replace an input column. No other generated formula has their totals and window functions.
+REPLACEMENTS = [
+    "price={price} * 2", "price={price} - min({price})", "price={qty} + 0.5", "qty=cummax({qty})", "qty={qty} * 0.5",
+    'g=if({qty} > 5, "a", {g})', 'code={code} + "!"',
+]  # fmt: skip
+REPLACEMENT_SHARE = 0.6
 EXITS = {"evaluation": 1, "usage": 2, "invalid": 65, "conflict": 65, "too_large": 65, "not_found": 66}
 FAILED_ROWS = re.compile(r"(\d+) of \d+ rows failed")
 NEVER = "0 0 29 2 *"
@@ -232,10 +238,16 @@ FRONTS: dict[str, Callable[[Case], Answer | None]] = {
 
 
 def as_query(job: Job) -> Job:
-    """Returns the job without the options of a client. Some jobs get a fault, and most become readable in place."""
+    """Returns the job without the options of a client. Most become readable in place.
+
+    Some jobs replace a column, and some get a fault.
+    """
     rng = job.random("as query")
     job = job.without(*OF_CLIENTS, *(COPIED_DIALECT if rng.random() < 0.8 else []))
     job = replace(job, output="json" if job.is_one_result else rng.choice(["csv", "ndjson"]), target="stdout")
+    replacing = job.random("replaced column")
+    if job.command == "map" and job.options & {"--set", "--file"} and replacing.random() < REPLACEMENT_SHARE:
+        job = job.given("replaced column", replacing.choice(REPLACEMENTS))
     if rng.random() >= FAULT_SHARE:
         return job
     fault = rng.choice(FAULTS)

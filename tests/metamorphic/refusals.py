@@ -19,7 +19,9 @@ CODES = {
     "map x broken.parquet": "unreadable_table",
     "map k t.csv --types=k=int": "cell_type",
     "map x t.csv --null-as=y=0": "bad_schema",
-    "map x t.csv --as=k": "bad_name",
+    "map t.csv --set=y=k --let=k=x": "bad_name",
+    "map t.csv --set=x=y --let=y=x": "formula_cycle",
+    "map t.csv --set=x=x-max(x) --set=a=max(x)": "bad_name",
     "map x t.csv --select=y": "bad_name",
     "map x t.csv --drop=y": "bad_name",
     "map x t.csv '--rename=`y`=`z`'": "bad_name",
@@ -56,6 +58,7 @@ CODES = {
 }
 # Workbooks have no such option, or ignore it where it has no effect.
 NOT_IN_WORKBOOKS = {
+    "map x t.csv --as=k": "bad_name",
     "map x t.csv --exact": "bad_reduction",
     "map x t.csv --priority=101": "bad_priority",
     "map abs(x) t.csv --functions=none": "function_not_allowed",

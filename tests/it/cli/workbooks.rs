@@ -98,7 +98,7 @@ fn workbook_check_also_reports_the_error_code_of_the_query_api() {
 
 #[test]
 fn check_reports_all_errors_with_positions() {
-    let book = "include = 'lib/more.toml'\ncolour = 1\n[set]\na = 'x + dayy'\nb = '''\nx +\n  * 2'''\nx = '1'\nc = 'd'\nd = 'c'\n\
+    let book = "include = 'lib/more.toml'\ncolour = 1\n[set]\na = 'x + dayy'\nb = '''\nx +\n  * 2'''\ne = '1'\nc = 'd'\nd = 'c'\n\
                 fine = 'a + b + c'\n[reduce]\nt = 'sum(x + nope)'\nu = 'summ(x)'\n[lookup.l]\nfile = 't.csv'\nkey = 'k'\n";
     let desk = Desk::new(book).with("lib/more.toml", "let.e = 'k * 2'");
     let found: Value = serde_json::from_str(&desk.run("check b.toml -O json").ends(65).0).unwrap();

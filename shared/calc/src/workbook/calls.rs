@@ -4,7 +4,7 @@
 //! The job planner finds the calls. Each call becomes a graph node that formulas read as a variable, as they do in a
 //! job.
 
-use super::cells::{CellGraph, ORDER, UNIQUE, edits_name};
+use super::cells::{CellGraph, ORDER, UNIQUE, edits_name, scoped_name};
 use super::{BookCellKind, BookSpan, BookText, ROWS};
 use crate::lower::{no_input, no_lookup_table, no_schema};
 use crate::ordering::{formula_of, is_computation, row_variable, variable_named};
@@ -42,13 +42,16 @@ impl CellGraph<'_> {
     }
 
     fn add_call(&mut self, caller: usize, text: &BookText, call: PassCall) {
-        if self.by_name.contains_key(&call.text) {
+        let scope = self.nodes[caller].scope;
+        let key = scoped_name(scope, &call.text);
+        if self.by_name.contains_key(&key) {
             return;
         }
         let at = self.book.span_within(text, &call.text);
         let texts = Vec::from_iter(call.formulas.iter().map(|text| BookText { text: text.clone(), at: at.clone() }));
-        let node = self.add(&call.text, BookCellKind::Group, &at, &texts);
-        (node.call, node.caller) = (Some(call), Some(caller));
+        let node = self.add(&key, BookCellKind::Group, &at, &texts);
+        node.cell.name.clone_from(&call.text);
+        (node.call, node.caller, node.scope) = (Some(call), Some(caller), scope);
     }
 
     /// Returns a job spec with every name and row formula of the workbook. The spec is only searched for calls and
@@ -104,7 +107,8 @@ impl CellGraph<'_> {
         let mut names = Vec::from_iter(book.select.iter().map(|column| column.text.as_str()));
         if names.is_empty() {
             let inputs = self.schemas.input.iter().flat_map(|schema| &schema.columns);
-            names.extend(inputs.map(|column| &column.variable).chain(book.set.keys()).map(String::as_str));
+            let kept = inputs.map(|column| &column.variable).filter(|name| !book.set.contains_key(*name));
+            names.extend(kept.chain(book.set.keys()).map(String::as_str));
         }
         let dropped = book.edits.get(ROWS).into_iter().flat_map(|edits| &edits.drop);
         let dropped: HashSet<&str> = dropped.map(|name| variable_named(job, name).unwrap_or(name)).collect();

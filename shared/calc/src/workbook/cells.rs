@@ -1,5 +1,8 @@
 //! The dependency graph of a workbook's cells. It records each cell's dependencies, its type, and how many passes must
 //! run before it has a value.
+//!
+//! A formula of `[set]` that has the name of an input column replaces it. That formula has a scope of its own, which
+//! holds the input column and the formula's totals and window functions. All other formulas read the new value.
 
 use super::values::BookValue;
 use super::{BookError, BookSchemas, BookSpan, BookText, ERRORS_MAX, REDUCE, Workbook};
@@ -96,6 +99,8 @@ pub(super) struct CellNode<'b> {
     /// If this node is a call within a formula, the index of the first cell that contains the call. Such nodes are
     /// omitted from the plan's list of cells.
     pub(super) caller: Option<usize>,
+    /// If the cell replaces an input column, or is a call within such a cell, the name of that column.
+    pub(super) scope: Option<&'b str>,
     /// The formulas that are evaluated for each row.
     pub(super) texts: Vec<BookText>,
     formulas: Vec<Formula>,
@@ -148,6 +153,15 @@ pub(super) fn keys_name(group: &str) -> String {
 /// Returns the name of the cell that holds the dependencies of a result's `having` and `sort`.
 pub(super) fn edits_name(result: &str) -> String {
     format!("(output {result})")
+}
+
+/// Returns the key in [`CellGraph::by_name`] of the cell that is called `name` within `scope`.
+pub(super) fn scoped_name(scope: Option<&str>, name: &str) -> String {
+    match scope {
+        None => name.to_owned(),
+        Some(column) if column == name => format!("(input {name})"),
+        Some(column) => format!("({name} in {column})"),
+    }
 }
 
 /// Returns the name by which formulas read a value of a group.
@@ -213,6 +227,7 @@ impl<'b> CellGraph<'b> {
             value: None,
             call: None,
             caller: None,
+            scope: None,
             texts: texts.to_vec(),
             formulas: Vec::new(),
             types: Vec::new(),
@@ -229,11 +244,11 @@ impl<'b> CellGraph<'b> {
     fn add_formulas(&mut self) {
         let (book, schema) = (self.book, &self.schemas.input);
         for column in schema.iter().flat_map(|schema| &schema.columns) {
-            self.add(&column.variable, BookCellKind::Input, &book.input.at, &[]).cell.ty = Some(column.ty);
+            self.add_input(&column.variable, column.ty);
         }
         if schema.is_none() {
             for (name, ty) in &book.input.options.types {
-                self.add(name, BookCellKind::Input, &book.input.at, &[]).cell.ty = Some(*ty);
+                self.add_input(name, *ty);
             }
         }
         for (name, (at, value)) in &book.variables {
@@ -243,8 +258,25 @@ impl<'b> CellGraph<'b> {
         let set = book.set.iter().map(|(name, text)| (name.as_str(), BookCellKind::Set, text));
         let condition = book.condition.iter().map(|text| (WHERE, BookCellKind::Where, text));
         for (name, kind, text) in condition.chain(lets).chain(set) {
-            self.add(name, kind, &text.at, std::slice::from_ref(text));
+            // Without a schema, a formula that mentions its own name may replace a column.
+            let is_column = self.by_name.contains_key(&scoped_name(Some(name), name))
+                || (schema.is_none() && text.text.contains(name));
+            let node = self.add(name, kind, &text.at, std::slice::from_ref(text));
+            node.scope = (kind == BookCellKind::Set && is_column).then_some(name);
         }
+    }
+
+    fn add_input(&mut self, name: &str, ty: ColumnType) {
+        let book = self.book;
+        let name = scoped_name(book.set.contains_key(name).then_some(name), name);
+        self.add(&name, BookCellKind::Input, &book.input.at, &[]).cell.ty = Some(ty);
+    }
+
+    /// Returns the cell that `name` refers to in the formulas of the cell `reader`.
+    fn resolve(&self, reader: usize, name: &str) -> Option<usize> {
+        let scope = self.nodes[reader].scope;
+        let scoped = self.by_name.get(&scoped_name(scope, name));
+        if scope == Some(name) { scoped.copied() } else { scoped.or_else(|| self.by_name.get(name)).copied() }
     }
 
     fn add_groups(&mut self) {
@@ -318,8 +350,8 @@ impl<'b> CellGraph<'b> {
         let mut table = NameTable::default();
         self.schemas.input.iter().for_each(|schema| add_columns(&mut table, "", schema));
         self.schemas.lookups.iter().for_each(|(name, schema)| add_columns(&mut table, &format!("{name}."), schema));
-        for BookCell { name, .. } in self.nodes.iter().map(|node| &node.cell) {
-            if table.column(name).is_none() && !name.starts_with('(') {
+        for BookCell { name, kind, .. } in self.nodes.iter().map(|node| &node.cell) {
+            if (*kind == BookCellKind::Set || table.column(name).is_none()) && !name.starts_with('(') {
                 table.add_variable(name);
             }
         }
@@ -340,7 +372,8 @@ impl<'b> CellGraph<'b> {
                     matches!(self.nodes[id].cell.kind, BookCellKind::Let | BookCellKind::Set | BookCellKind::Where);
                 let header = if is_row_formula { None } else { definitions.name_table().column_named(&text.text) };
                 let source = header.map_or(&text.text, |column| &column.variable);
-                match Formula::parse_with(source, self.limits, &definitions) {
+                match Formula::parse_named(self.nodes[id].scope.unwrap_or_default(), source, self.limits, &definitions)
+                {
                     Ok(formula) => {
                         let bound = formula.variables().iter().filter_map(|name| book.variables.get(name));
                         // Count the size of the variables' values too, because each formula keeps a copy of the
@@ -351,13 +384,10 @@ impl<'b> CellGraph<'b> {
                         if !self.fits(self.size, &text.at) {
                             return false;
                         }
+                        let names = formula.variables().iter().map(|name| viewed_column(name).unwrap_or(name));
+                        let reads = Vec::from_iter(names.filter_map(|name| self.resolve(id, name)));
                         let node = &mut self.nodes[id];
-                        node.reads.extend(
-                            formula
-                                .variables()
-                                .iter()
-                                .filter_map(|name| self.by_name.get(viewed_column(name).unwrap_or(name))),
-                        );
+                        node.reads.extend(reads);
                         node.formulas.push(formula);
                         node.texts.push(text);
                     }
@@ -484,7 +514,7 @@ impl<'b> CellGraph<'b> {
         let (mut columns, mut bindings, mut unsure) = (Vec::new(), Vec::new(), Vec::new());
         let mut has_unknown = false;
         for name in formula.variables() {
-            let read = self.by_name.get(name).map(|read| (self.nodes[*read].cell.ty, self.nodes[*read].is_untyped));
+            let read = self.resolve(id, name).map(|read| (self.nodes[read].cell.ty, self.nodes[read].is_untyped));
             match (self.book.variables.get(name), read) {
                 (Some((_, value)), _) => bindings.push((name.clone(), value.clone())),
                 (_, Some((Some(ty), _))) => columns.push((name.clone(), ty)),

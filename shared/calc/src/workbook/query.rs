@@ -1,16 +1,16 @@
 //! Builds the job of a workbook's pass. The pass is written as a [`Query`] and lowered like any other query, and the
 //! job then gets the schemas of the tables that are already open.
 
-use super::cells::{CellGraph, ORDER, UNIQUE, keys_name};
+use super::cells::{CellGraph, CellNode, ORDER, UNIQUE, keys_name};
 use super::steps::PassDraft;
 use super::{BookCellKind, BookPass, BookSortKey, ROWS};
 use crate::error::CompileError;
 use crate::lookup::GROUP_KEY;
 use crate::lower::lower_without_row_limit;
 use crate::program::order_checks::check_first_and_last;
-use crate::result_list::key_names;
+use crate::result_list::{key_names, with_complete_groups};
 use quipu_spec::job::{
-    ColumnType, JobKind, JobSpec, RowFormat, SortKey, SymbolPolicy, TableColumn, TableFormat, TableSchema,
+    ColumnType, JobKind, JobSpec, Reduction, RowFormat, SortKey, SymbolPolicy, TableColumn, TableFormat, TableSchema,
 };
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable};
 use quipu_spec::query::{Query, QueryFormula, QueryLookup, TableSource};
@@ -41,6 +41,16 @@ fn lookup(schema: &TableSchema, join: LookupJoin) -> JobLookup {
 fn query_lookup(name: &str, join: &LookupJoin) -> QueryLookup {
     let LookupJoin { keys, as_of, to, missing, .. } = join.clone();
     QueryLookup { table: TableSource::new(name), keys, as_of, to, missing }
+}
+
+/// Returns `spec` with `count(*)` for each `count` without an argument. That counts rows in a workbook, but in a job it
+/// counts the values of the only computed column.
+fn counting_rows(spec: &JobSpec) -> JobSpec {
+    let mut spec = with_complete_groups(spec).into_owned();
+    for count in spec.aggregates.iter_mut().filter(|aggregate| aggregate.reduction == Reduction::Count) {
+        count.of.get_or_insert_with(|| "*".into());
+    }
+    spec
 }
 
 impl CellGraph<'_> {
@@ -75,6 +85,9 @@ impl CellGraph<'_> {
         if let JobKind::Map { schema, .. } = &mut spec.kind {
             schema.clone_from(input);
         }
+        if draft.result != ROWS && !spec.set.is_empty() {
+            spec = counting_rows(&spec);
+        }
         check_first_and_last(&spec, &sort_keys(&book.order_by))?;
         // Set `order_by` after lowering, because lowering a query may turn it into a sort of the groups. In a workbook,
         // `order_by` orders the input rows of every pass.
@@ -103,10 +116,11 @@ impl CellGraph<'_> {
             name: Some(name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned()),
             ..Query::default()
         };
-        for cell in draft.needs.iter().map(|id| &self.nodes[*id].cell) {
+        for CellNode { cell, scope, .. } in draft.needs.iter().map(|id| &self.nodes[*id]) {
             let named = || [(cell.name.clone(), cell.formula.clone())];
             match cell.kind {
-                BookCellKind::Set if result == ROWS => query.set.extend(named()),
+                // Only `set` can replace a column.
+                BookCellKind::Set if result == ROWS || scope.is_some() => query.set.extend(named()),
                 BookCellKind::Let | BookCellKind::Set => query.lets.extend(named()),
                 BookCellKind::Var => query.variables.push((cell.name.clone(), book.variables[&cell.name].1.clone())),
                 _ => {}
