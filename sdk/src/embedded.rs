@@ -330,7 +330,7 @@ mod tests {
         later.spec.queue.not_before_ms = Some(quipu_master_store::sequencer::unix_ms() + 3_600_000);
         let scheduled = service.submit(later).await.expect("accepted").id;
         let assert_fails = async |job| {
-            let results = collect_results::<ServiceError>(&*service, job, |_| Ok(()));
+            let results = collect_results::<ServiceError>(&*cluster.parts(), job, |_| Ok(()));
             let error = timeout(DEADLINE, results).await.expect("in time").expect_err("no results");
             assert_eq!(error.known_code(), Some(Code::Panic), "{error}");
             assert!(error.message.starts_with(&format!("the {node} of the embedded cluster")), "{error}");
