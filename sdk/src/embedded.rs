@@ -1,7 +1,8 @@
 //! An in-process cluster: the same master and worker actors as in a real cluster, without listeners or configuration
 //! files.
 
-use quipu_api::service::{Code, JobService, ServiceError};
+use crate::service::JobService;
+use quipu_api::service::{self as parts, Code, ServiceError};
 use quipu_dataset::SharedStorage;
 use quipu_master_core::dispatcher::{DispatcherHandle, WorkerConnection};
 use quipu_master_core::jobs::admission::Admission;
@@ -124,6 +125,12 @@ impl Embedded {
     /// Returns the cluster as a [`JobService`].
     pub fn service(&self) -> Arc<dyn JobService> {
         Arc::clone(&self.service) as Arc<dyn JobService>
+    }
+
+    /// Returns the service as the traits that Quipu's own crates take.
+    #[doc(hidden)]
+    pub fn parts(&self) -> Arc<dyn parts::JobService> {
+        Arc::clone(&self.service) as Arc<dyn parts::JobService>
     }
 
     /// Stops the cluster, and cancels its unfinished jobs.
@@ -323,7 +330,7 @@ mod tests {
         later.spec.queue.not_before_ms = Some(quipu_master_store::sequencer::unix_ms() + 3_600_000);
         let scheduled = service.submit(later).await.expect("accepted").id;
         let assert_fails = async |job| {
-            let results = collect_results::<ServiceError>(&*service, job, |_| Ok(()));
+            let results = collect_results::<ServiceError>(&*cluster.parts(), job, |_| Ok(()));
             let error = timeout(DEADLINE, results).await.expect("in time").expect_err("no results");
             assert_eq!(error.known_code(), Some(Code::Panic), "{error}");
             assert!(error.message.starts_with(&format!("the {node} of the embedded cluster")), "{error}");
