@@ -155,6 +155,16 @@ impl ColumnarReader {
         Ok(Some(parts))
     }
 
+    /// Decodes all rows of the current block for the output column at `slot` among the request's columns. Call it
+    /// before [`Self::read_selected`].
+    ///
+    /// # Errors
+    /// As [`Self::next_block`].
+    pub fn read_output(&mut self, slot: usize) -> Result<ArrayRef, TableError> {
+        let parts = self.scans.iter_mut().map(|scan| scan.keep_array(&self.plan, slot)).collect::<Result<_, _>>()?;
+        concatenated(parts, self.plan.columns[slot].field.data_type()).map_err(|error| invalid(self.plan.format, error))
+    }
+
     fn block_len(&self) -> usize {
         (self.block_rows.end - self.block_rows.start) as usize
     }

@@ -171,7 +171,7 @@ pub struct JobSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sort_columns: Vec<SortKey>,
     /// The number of rows that the job's client keeps, after sorting them by the keys of `keyed_text` or `sort_columns`.
-    /// The cluster only records it; `limit` makes the cluster limit the rows.
+    /// Shards may omit rows that sort beyond it; only `limit` makes the cluster limit the rows exactly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_limit: Option<u64>,
     /// The types of the totals among `bindings` that are null, such as the maximum of no rows.

@@ -137,7 +137,7 @@ impl ColumnarRows {
     ) -> Result<Self, StepError> {
         let spec = &*prepared.spec;
         let mut request = prepared.rows_request(range.clone());
-        if prepared.filter.is_some() {
+        if prepared.filter.is_some() || prepared.threshold_rows().is_some() {
             request.decode = request.decode.deferred();
         }
         let decoded = request.columns(schema);
@@ -227,7 +227,7 @@ impl Rows for ColumnarRows {
     }
 
     fn output_array(&mut self, column: usize) -> Result<Option<ArrayRef>, StepError> {
-        let Some(array) = self.batch.as_ref().map(|batch| Arc::clone(batch.column(column))) else { return Ok(None) };
+        let array = self.reader.read_output(column).map_err(|error| at(&self.path, error))?;
         let batch = RecordBatch::try_from_iter([("", array)]).map_err(|error| RunError::Output(error.to_string()))?;
         Ok(filled_batch(&batch, &self.null_values, &self.decoded[column..=column])?.columns().first().cloned())
     }

@@ -207,6 +207,12 @@ impl FileScan {
         Ok(())
     }
 
+    /// Returns a slot's array for the segment's rows, and keeps it, because a page decoder cannot read rows again.
+    pub(super) fn keep_array(&mut self, plan: &ScanPlan, slot: usize) -> Result<ArrayRef, TableError> {
+        let array = self.read_array(plan, slot, None)?;
+        Ok(Arc::clone(self.arrays[slot].insert(array)))
+    }
+
     /// Returns a slot's array for the segment's rows, or for those at `offsets`.
     pub(super) fn read_array(
         &mut self,
