@@ -15,7 +15,7 @@ use std::sync::Arc;
 fn values(file: &ColumnarFile, schema: &TableSchema, column: usize, decode: Decode) -> Option<Vec<Option<String>>> {
     let (memory, pages) = (RunMemory::new(ByteBudget::new("memory", 64 << 20)), Arc::<KeptPages>::default());
     let rows = 0..file.rows().min(2 * BLOCK_ROWS);
-    let request = RowsRequest { wanted: &[column], decode, kept: None, whole_blocks: true, rows, bounds: &[] };
+    let request = RowsRequest { wanted: &[column], decode, kept: None, whole_blocks: true, rows, predicates: &[] };
     let mut reader = file.read(schema, request, &memory, &pages).ok()?;
     let (mut block, mut values) = (Block::default(), Vec::new());
     while reader.next_block(&mut block).ok()?.is_some() {

@@ -23,7 +23,7 @@ pub struct RowsRequest<'a> {
     pub rows: Range<u64>,
     /// Conjuncts of the job's filter. Rows that are known not to satisfy one may be returned as nulls, without being
     /// read.
-    pub bounds: &'a [Arc<dyn RowPredicate>],
+    pub predicates: &'a [Arc<dyn RowPredicate>],
 }
 
 impl RowsRequest<'_> {

@@ -96,7 +96,7 @@ pub fn has_whole_microseconds(
     let Some(left) = rows_left.checked_sub(file.rows()) else { return Ok(false) };
     *rows_left = left;
     let (kept, rows) = (Some(vec![column]), 0..file.rows());
-    let request = RowsRequest { wanted: &[], decode: Decode::All, kept, whole_blocks: false, rows, bounds: &[] };
+    let request = RowsRequest { wanted: &[], decode: Decode::All, kept, whole_blocks: false, rows, predicates: &[] };
     let memory = RunMemory::new(ByteBudget::new("the search for nanoseconds", SEARCH_BYTES_MAX));
     let schema = ColumnarSchema::new(format, file.types())?.schema;
     let mut reader = file.read(&schema, request, &memory, &Arc::default())?;

@@ -125,7 +125,7 @@ impl Reading<'_> {
             kept: None,
             whole_blocks: true,
             rows,
-            bounds: &[],
+            predicates: &[],
         };
         let mut reader = file.read(self.schema, request, self.memory, &kept).map_err(failed)?;
         while reader.next_block(&mut block).map_err(failed)?.is_some() {

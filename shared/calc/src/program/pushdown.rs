@@ -25,7 +25,7 @@ impl JobProgram {
             kept,
             whole_blocks: self.needs_whole_blocks(),
             rows,
-            bounds: &self.predicates,
+            predicates: &self.predicates,
         }
     }
 

@@ -63,7 +63,7 @@ impl ScanPlan {
             inputs: request.wanted.iter().map(|index| (slot_of(index), schema.columns[*index].clone())).collect(),
             decode: request.decode,
             whole_blocks: request.whole_blocks,
-            predicates: if is_flat { request.bounds.to_vec() } else { Vec::new() },
+            predicates: if is_flat { request.predicates.to_vec() } else { Vec::new() },
             memory: Arc::clone(memory),
         })
     }

@@ -32,7 +32,7 @@ fn slice(bytes: &Bytes, columns: usize) -> FileSlice {
 
 fn dataset(files: Vec<FileSlice>, schema: &TableSchema, wanted: &[usize], decode: Decode) -> ColumnarReader {
     let rows = 0..files.iter().map(|file| file.rows.end).sum();
-    let request = RowsRequest { wanted, decode, kept: None, whole_blocks: true, rows, bounds: &[] };
+    let request = RowsRequest { wanted, decode, kept: None, whole_blocks: true, rows, predicates: &[] };
     let memory = RunMemory::new(ByteBudget::new("none", u64::MAX));
     ColumnarReader::from_files(Box::new(files.into_iter().map(Ok)), schema, request, &memory).unwrap()
 }

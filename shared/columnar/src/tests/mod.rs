@@ -134,7 +134,7 @@ fn reader(
     decode: Decode,
     rows: Range<u64>,
 ) -> Result<ColumnarReader, TableError> {
-    let request = RowsRequest { wanted, decode, kept: None, whole_blocks: true, rows, bounds: &[] };
+    let request = RowsRequest { wanted, decode, kept: None, whole_blocks: true, rows, predicates: &[] };
     file.read(schema, request, &RunMemory::new(ByteBudget::new("none", u64::MAX)), &Arc::new(KeptPages::default()))
 }
 
@@ -538,8 +538,14 @@ fn rows_with_long_text_are_read_in_small_batches() {
     let schema = schema(&bytes);
     let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
     let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 16_000_000));
-    let request =
-        RowsRequest { wanted: &[], decode: Decode::All, kept: None, whole_blocks: false, rows: 0..1_000, bounds: &[] };
+    let request = RowsRequest {
+        wanted: &[],
+        decode: Decode::All,
+        kept: None,
+        whole_blocks: false,
+        rows: 0..1_000,
+        predicates: &[],
+    };
     let mut reader = file.read(&schema, request, &memory, &Arc::default()).unwrap();
     let (mut block, mut rows) = (Block::default(), 0);
     while let Some(batch) = reader.next_block(&mut block).unwrap() {
@@ -566,7 +572,7 @@ fn dictionary_entries_are_not_copied_per_row() {
             kept: None,
             whole_blocks: true,
             rows: 0..4_096,
-            bounds: &[],
+            predicates: &[],
         };
         file.read(&schema, request, &memory, &Arc::default()).unwrap()
     };
@@ -600,7 +606,7 @@ fn decompressed_pages_count_against_budget() {
         memory.keep(&kept);
         let rows = first_row..first_row + BLOCK_ROWS;
         let request =
-            RowsRequest { wanted: &[0], decode: Decode::Wanted, kept: None, whole_blocks: true, rows, bounds: &[] };
+            RowsRequest { wanted: &[0], decode: Decode::Wanted, kept: None, whole_blocks: true, rows, predicates: &[] };
         let rows = file.read(&schema, request, &memory, &kept)?.next_block(&mut Block::default())?;
         Ok::<_, TableError>((rows.map(|rows| rows.num_rows()), memory, kept))
     };
@@ -624,7 +630,7 @@ fn page_of_two_shards_is_cached_until_both_have_read_it() {
     for (rows, is_cached) in [(BLOCK_ROWS..20_000, true), (0..BLOCK_ROWS, false)] {
         let (first, mut block) = (rows.start.to_string(), Block::default());
         let request =
-            RowsRequest { wanted: &[0], decode: Decode::Wanted, kept: None, whole_blocks: true, rows, bounds: &[] };
+            RowsRequest { wanted: &[0], decode: Decode::Wanted, kept: None, whole_blocks: true, rows, predicates: &[] };
         file.read(&schema, request, &memory, &kept).unwrap().next_block(&mut block).unwrap();
         assert_eq!(leading_cells(&block, 0, 1), [Some(first)]);
         assert_eq!(memory.budget().used() > 0, is_cached);
@@ -646,7 +652,7 @@ fn long_lists_are_read_row_by_row() {
     let read = |whole_blocks| {
         let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 60_000_000));
         let request =
-            RowsRequest { wanted: &[], decode: Decode::All, kept: None, whole_blocks, rows: 0..8, bounds: &[] };
+            RowsRequest { wanted: &[], decode: Decode::All, kept: None, whole_blocks, rows: 0..8, predicates: &[] };
         let mut reader = file.read(&schema, request, &memory, &Arc::default())?;
         let mut batches = Vec::new();
         while let Some(batch) = reader.next_block(&mut Block::default())? {
@@ -679,7 +685,7 @@ fn batch_over_memory_budget_is_refused_before_decompression() {
             kept: None,
             whole_blocks: true,
             rows: 0..9,
-            bounds: &[],
+            predicates: &[],
         };
         let reader =
             file.read(&schema, request, &RunMemory::new(ByteBudget::new("small budget", 4 << 20)), &Arc::default());

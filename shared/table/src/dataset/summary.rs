@@ -148,7 +148,7 @@ impl TableSummary {
                 kept: None,
                 whole_blocks: false,
                 rows,
-                bounds: &[],
+                predicates: &[],
             };
             let mut reader = slices.columnar_reader(Arc::default(), schema, request, memory)?;
             while reader.next_block(&mut block)?.is_some() {
