@@ -204,7 +204,7 @@ mod tests {
     use quipu_api::driver::collect_results;
     use quipu_api::service::{JobState, SubmitRequest};
     use quipu_spec::ids::JobId;
-    use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, Reduction};
+    use quipu_spec::job::{Axis, AxisValues, Dependency, JobKind, JobSpec, Reduction};
     use ractor::ActorCell;
     use std::time::Duration;
     use tokio::time::timeout;
@@ -259,6 +259,16 @@ mod tests {
             let document = results.next().await.expect("a document");
             assert!(document.is_ok(), "job {number}: {document:?}");
         }
+        cluster.stop().await;
+    }
+
+    #[tokio::test]
+    async fn spec_can_be_read_before_its_job_starts() {
+        let cluster = started(1).await;
+        let (service, mut request) = (cluster.service(), sweep(10));
+        request.spec.queue.after = vec![Dependency { job: long_output(&*service).await, on: Default::default() }];
+        let job = service.submit(request.clone()).await.expect("accepted").id;
+        assert_eq!(service.job_detail(job).await.expect("the detail").spec.kind, request.spec.kind);
         cluster.stop().await;
     }
 
@@ -320,7 +330,7 @@ mod tests {
 
     /// Checks that `crash` fails a job that is running, one that is scheduled, and one that is submitted afterwards.
     async fn assert_crash_fails_jobs(cluster: &Embedded, node: &str, crash: impl Future<Output = ()>) {
-        let service = cluster.service();
+        let service = cluster.parts();
         let served = service.submit(sweep(1 << 48)).await.expect("accepted").id;
         let mut views = service.watch(served).await.expect("watched");
         while views.next().await.expect("a view").state != JobState::Running {}
@@ -330,7 +340,7 @@ mod tests {
         later.spec.queue.not_before_ms = Some(quipu_master_store::sequencer::unix_ms() + 3_600_000);
         let scheduled = service.submit(later).await.expect("accepted").id;
         let assert_fails = async |job| {
-            let results = collect_results::<ServiceError>(&*cluster.parts(), job, |_| Ok(()));
+            let results = collect_results::<ServiceError>(&*service, job, |_| Ok(()));
             let error = timeout(DEADLINE, results).await.expect("in time").expect_err("no results");
             assert_eq!(error.known_code(), Some(Code::Panic), "{error}");
             assert!(error.message.starts_with(&format!("the {node} of the embedded cluster")), "{error}");

@@ -24,6 +24,7 @@ use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::access::Namespace;
 use quipu_spec::block::RowError;
 use quipu_spec::ids::JobId;
+use quipu_spec::job::JobSpec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -284,6 +285,8 @@ struct JobMaps {
     /// Newly admitted jobs, cached so that a job that starts immediately need not be read from the store. An in-memory
     /// store does not keep their specs at all.
     admitted: BTreeMap<JobId, Box<AdmittedJob>>,
+    /// With an in-memory store, the spec of each job. It can then be read before the job has an entry.
+    specs: BTreeMap<JobId, Arc<JobSpec>>,
 }
 
 impl JobTable {
@@ -294,6 +297,7 @@ impl JobTable {
             index: Index::new(retention_ms),
             notifiers: BTreeMap::new(),
             admitted: BTreeMap::new(),
+            specs: BTreeMap::new(),
         };
         Self {
             inner: Mutex::new(inner),
@@ -315,6 +319,7 @@ impl JobTable {
             inner.index.apply(*job, record.as_ref());
             if record.is_none() {
                 inner.entries.remove(job);
+                inner.specs.remove(job);
                 self.attempts.forget(*job);
             }
             inner.notify(*job);
@@ -353,7 +358,17 @@ impl JobTable {
     }
 
     pub(crate) fn keep_admitted(&self, job: JobId, admitted: Box<AdmittedJob>) {
-        self.inner.lock().admitted.insert(job, admitted);
+        let mut inner = self.inner.lock();
+        if self.keeps_entries {
+            inner.specs.insert(job, Arc::clone(&admitted.spec));
+        }
+        inner.admitted.insert(job, admitted);
+    }
+
+    /// Returns the spec of a job, if it is in memory.
+    pub(crate) fn spec(&self, job: JobId) -> Option<Arc<JobSpec>> {
+        let inner = self.inner.lock();
+        inner.entries.get(&job).map(|entry| &entry.admitted.spec).or(inner.specs.get(&job)).cloned()
     }
 
     pub(crate) fn take_admitted(&self, job: JobId) -> Option<Box<AdmittedJob>> {

@@ -98,8 +98,8 @@ impl MasterService {
     }
 
     pub fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
-        match self.jobs.get(job) {
-            Some(entry) => Ok((*entry.admitted.spec).clone()),
+        match self.jobs.spec(job) {
+            Some(spec) => Ok(JobSpec::clone(&spec)),
             None => self.opener.spec(job),
         }
     }
