@@ -1,19 +1,16 @@
-//! Opens a Parquet or Arrow file, and reads a shard's rows from it as blocks.
+//! Opens a Parquet or Arrow file, and describes its columns and rows.
 
 use super::guard::invalid;
 use super::ipc_file::IpcFile;
 use super::ipc_layout::{STREAM_INDEX_BYTES_MAX, is_stream};
 use super::packed::Packing;
 use super::parquet_file::ParquetFile;
-use super::scan::{FileScan, ScanPlan};
 use super::schema::arrow_schema;
-use super::{ColumnOrigin, ColumnarReader, ColumnarSchema, FOOTER_BYTES_MAX, FileSlice, KeptPages, RowsRequest};
+use super::{ColumnarSchema, FOOTER_BYTES_MAX};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, OffsetSizeTrait};
 use arrow_schema::{DataType, Schema, SchemaRef};
-use quipu_kernel::memory::RunMemory;
 use quipu_pages::Source;
-use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::{TableFormat, TableSchema};
 use quipu_table_base::TableError;
 use std::ops::Range;
@@ -148,36 +145,12 @@ impl ColumnarFile {
         self.checked_types(schema).map(drop)
     }
 
-    fn checked_types(&self, schema: &TableSchema) -> Result<Schema, TableError> {
+    pub(super) fn checked_types(&self, schema: &TableSchema) -> Result<Schema, TableError> {
         let is_own = |types: &Schema| {
             types.fields() == self.types().fields() || self.parquet().is_some_and(|file| file.had_types(types))
         };
         let changed = || invalid(schema.format, "its columns are not those of the job; has the file changed?");
         arrow_schema(schema)?.filter(is_own).ok_or_else(changed)
-    }
-
-    /// Creates a reader for the rows of a shard. The reader charges its memory to `memory`, and caches decoded pages
-    /// and record batches in `kept`, where the next shard may find them.
-    ///
-    /// # Errors
-    /// The file's columns differ from those in `schema`, or the file does not have the requested rows.
-    pub fn read(
-        &self,
-        schema: &TableSchema,
-        request: RowsRequest<'_>,
-        memory: &Arc<RunMemory>,
-        kept: &Arc<KeptPages>,
-    ) -> Result<ColumnarReader, TableError> {
-        let (types, rows) = (self.checked_types(schema)?, request.rows.clone());
-        let is_aligned = rows.start.is_multiple_of(BLOCK_ROWS) || self.next_group_start(rows.start) == rows.start;
-        if request.whole_blocks && !is_aligned {
-            return Err(TableError::BadSchema { reason: format!("row {} does not begin a block", rows.start) });
-        }
-        let plan = ScanPlan::new(schema, &types, &request, memory)?;
-        let origins = request.columns(schema).into_iter().map(ColumnOrigin::Stored).collect();
-        let slice = FileSlice { file: self.clone(), rows, origins, kept: Arc::clone(kept), check: None };
-        let scan = FileScan::new(&plan, slice, Arc::new(types))?;
-        ColumnarReader::new(plan, request.rows, vec![scan], Box::new(std::iter::empty()))
     }
 }
 

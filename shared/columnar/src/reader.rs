@@ -4,7 +4,10 @@ use super::cells::Faults;
 use super::guard::invalid;
 use super::retype::retyped;
 use super::scan::{BlockColumn, FileScan, ScanPlan, rows_within};
-use super::{Decode, FileSlice, ROW_BYTES_AT_ONCE, RowsRequest, arrow_schema, unfolded_bytes};
+use super::{
+    ColumnOrigin, ColumnarFile, Decode, FileSlice, KeptPages, ROW_BYTES_AT_ONCE, RowsRequest, arrow_schema,
+    unfolded_bytes,
+};
 use arrow_array::{ArrayRef, NullArray, RecordBatch, RecordBatchOptions};
 use arrow_schema::{ArrowError, DataType, Field, Schema};
 use quipu_kernel::budget::Charge;
@@ -35,13 +38,34 @@ pub struct ColumnarReader {
     joined: Charge,
 }
 
+impl ColumnarFile {
+    /// Creates a reader for the rows of a shard. The reader charges its memory to `memory`, and caches decoded pages
+    /// and record batches in `kept`, where the next shard may find them.
+    ///
+    /// # Errors
+    /// The file's columns differ from those in `schema`, or the file does not have the requested rows.
+    pub fn read(
+        &self,
+        schema: &TableSchema,
+        request: RowsRequest<'_>,
+        memory: &Arc<RunMemory>,
+        kept: &Arc<KeptPages>,
+    ) -> Result<ColumnarReader, TableError> {
+        let (types, rows) = (self.checked_types(schema)?, request.rows.clone());
+        let is_aligned = rows.start.is_multiple_of(BLOCK_ROWS) || self.next_group_start(rows.start) == rows.start;
+        if request.whole_blocks && !is_aligned {
+            return Err(TableError::BadSchema { reason: format!("row {} does not begin a block", rows.start) });
+        }
+        let plan = ScanPlan::new(schema, &types, &request, memory)?;
+        let origins = request.columns(schema).into_iter().map(ColumnOrigin::Stored).collect();
+        let slice = FileSlice { file: self.clone(), rows, origins, kept: Arc::clone(kept), check: None };
+        let scan = FileScan::new(&plan, slice, Arc::new(types))?;
+        ColumnarReader::new(plan, request.rows, vec![scan], Box::new(std::iter::empty()))
+    }
+}
+
 impl ColumnarReader {
-    pub(super) fn new(
-        plan: ScanPlan,
-        rows: Range<u64>,
-        scans: Vec<FileScan>,
-        files: FileSlices,
-    ) -> Result<Self, TableError> {
+    fn new(plan: ScanPlan, rows: Range<u64>, scans: Vec<FileScan>, files: FileSlices) -> Result<Self, TableError> {
         let (deferred, joined) = (vec![false; plan.inputs.len()], plan.memory.charge(0)?);
         Ok(Self { plan, files, scans, deferred, block_rows: rows.start..rows.start, end: rows.end, joined })
     }
