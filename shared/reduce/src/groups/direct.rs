@@ -179,12 +179,16 @@ impl DirectIndex {
         if !groups.iter().zip(cells).fold(false, is_new) {
             return groups;
         }
-        // Collect the first row of each cell that has no group yet. The loop is branchless, because the branch would be
-        // unpredictable.
+        // Collect the first row of each cell that has no group yet. With many cells the loop is branchless, because the
+        // branch would be unpredictable. With few, a store in every row would delay the next row's load.
+        let has_few_cells = 32 * self.cells.len() < cells.len();
         let (mut firsts, mut count) = (vec![0; cells.len() + 1], 0);
         self.cells[left_out as usize] = PENDING;
         for (row, cell) in cells.iter().enumerate() {
             let group = &mut self.cells[*cell as usize];
+            if has_few_cells && *group != NO_GROUP {
+                continue;
+            }
             firsts[count] = row;
             count += usize::from(*group == NO_GROUP);
             *group = PENDING.min(*group);
