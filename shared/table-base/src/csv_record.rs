@@ -188,8 +188,8 @@ struct Stops {
 
 /// Converts the first `words` words of the bitmaps in `marks` to offsets of delimiters and record ends.
 ///
-/// It writes `STOPS` offsets and two ends at a time, even if fewer bits are set. A loop that handles one bit per iteration
-/// would suffer a branch misprediction at its exit.
+/// It writes `STOPS` offsets and two ends at a time, even if fewer bits are set. A loop that handles one bit per
+/// iteration would suffer a branch misprediction at its exit.
 #[multiversion::multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
 fn list_stops<const STOPS: usize>(marks: &Marks, words: usize, stops: &mut Stops) {
     let (offsets, indexes, mut len, mut ends_len) = (&mut stops.offsets[..], &mut stops.ends[..], 0_usize, 0_usize);

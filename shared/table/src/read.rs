@@ -9,7 +9,7 @@ pub(super) use cells::scalar_of;
 use super::csv_record::FieldBatch;
 use super::{CsvCursor, Field, RECORD_BYTES_MAX, TableError, check_delimiter, shorten};
 use cells::{Faults, RowFault, WantedColumn, set_json};
-use json::{JsonRows, plain_cells};
+use json::{JsonLineParser, plain_cells};
 use quipu_columnar::format_name;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError};
@@ -37,7 +37,7 @@ pub struct TableReader<'a> {
 #[derive(Debug)]
 enum RowCursor<'a> {
     Csv(Box<CsvRows<'a>>),
-    Ndjson(Box<JsonRows<'a>>),
+    Ndjson(Box<JsonLineParser<'a>>),
 }
 
 #[derive(Debug)]
@@ -99,7 +99,7 @@ impl<'a> TableReader<'a> {
                     becomes_json: false,
                 }))
             }
-            TableFormat::Ndjson => RowCursor::Ndjson(Box::new(JsonRows::new(bytes, schema, &wanted))),
+            TableFormat::Ndjson => RowCursor::Ndjson(Box::new(JsonLineParser::new(bytes, schema, &wanted))),
             other => return Err(TableError::NotText { format: format_name(other) }),
         };
         let field = |own: &WantedColumn| if schema.format == TableFormat::Csv { own.index } else { own.first_slot };

@@ -95,9 +95,9 @@ pub(super) fn order(bytes: &[u8], offsets: &[i64], limit: usize, on_tie: &mut dy
             if equal.len() > 1 && first < limit {
                 let ((start, end), positions) = (span(equal[0]), first..first + equal.len());
                 if end - start > depth + compared {
-                    tied.push((positions, depth + compared))
+                    tied.push((positions, depth + compared));
                 } else {
-                    on_tie(positions)
+                    on_tie(positions);
                 }
             }
             first += equal.len();

@@ -103,7 +103,7 @@ pub(super) fn window_values(types: &Schema, parts: &[&NumberedRows], rows: &Rang
         count += own.len() as u32;
         match &part.numbers {
             RowNumbers::Consecutive(_) => {
-                positions[start..].iter_mut().zip(indexes).for_each(|(at, index)| *at = index)
+                positions[start..].iter_mut().zip(indexes).for_each(|(at, index)| *at = index);
             }
             RowNumbers::Listed(numbers) => {
                 numbers[own]

@@ -10,14 +10,14 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
 #[derive(Debug)]
-pub(super) struct JsonRows<'a> {
+pub(super) struct JsonLineParser<'a> {
     bytes: &'a [u8],
     cursor: JsonCursor<'a>,
     scanner: ObjectScanner<'a>,
     pub(super) keys: Keys<'a>,
 }
 
-impl<'a> JsonRows<'a> {
+impl<'a> JsonLineParser<'a> {
     pub(super) fn new(bytes: &'a [u8], schema: &TableSchema, wanted: &[WantedColumn]) -> Self {
         let (scanner, keys) = (ObjectScanner::new(bytes, wanted.len()), Keys::new(schema, wanted));
         Self { bytes, cursor: JsonCursor::new(bytes), scanner, keys }
@@ -165,7 +165,7 @@ mod tests {
         let wanted = |(index, column)| WantedColumn { index, column, first_slot: index, is_copied: false };
         let wanted = Vec::from_iter(columns.iter().cloned().enumerate().map(wanted));
         let schema = TableSchema { format: TableFormat::Ndjson, delimiter: b',', columns, arrow: None };
-        let (mut rows, mut accepted) = (JsonRows::new(bytes, &schema, &wanted), 0);
+        let (mut rows, mut accepted) = (JsonLineParser::new(bytes, &schema, &wanted), 0);
         while let Some(range) = rows.cursor.next_record() {
             if rows.scan_quickly(&range) {
                 let shown = bytes[range.clone()].escape_ascii();
