@@ -237,8 +237,7 @@ impl Settled<'_> {
                 "column {name:?} has times without an offset, which are taken as UTC; --types {name}=string keeps them for {remedy}"
             ));
         }
-        let names =
-            |words: &[&str]| self.rules.calculated.iter().any(|named| words.iter().any(|word| named.contains(*word)));
+        let names = |words: &[&str]| words.iter().any(|word| self.rules.is_in_calculation(word));
         if reading.moments == Some(MomentKind::Absolute)
             && seen.has_offsets
             && names(&CALENDAR_FUNCTIONS)

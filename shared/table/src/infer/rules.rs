@@ -59,6 +59,14 @@ pub struct InferRules {
 }
 
 impl InferRules {
+    /// Returns whether a lowercase word, such as the name of a function, is known to occur in a calculation.
+    pub(super) fn is_in_calculation(&self, word: &str) -> bool {
+        match &self.calculated {
+            Some(names) => names.contains(word),
+            None => self.roles.get(word).is_some_and(|roles| roles.contains(&ColumnRole::Calculated)),
+        }
+    }
+
     /// Returns whether the job calculates with a column, if that is known.
     pub(super) fn calculates(&self, column: &TableColumn) -> Option<bool> {
         let names = self.calculated.as_ref()?;
