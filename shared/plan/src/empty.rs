@@ -4,6 +4,7 @@ use crate::lookups::OpenLookups;
 use quipu_calc::program::{CompileError, JobProgram};
 use quipu_calc::table::words;
 use quipu_calc::totals::{has_earlier_pass, with_placeholders};
+use quipu_calc::workbook::{BookSchemas, Workbook};
 use quipu_dataset::words_of;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableColumn};
@@ -22,6 +23,8 @@ const TYPES: [ColumnType; 6] = [
 /// The maximum number of type combinations to compile. It bounds the time that a job takes to be refused if no types
 /// fit.
 const ATTEMPTS_MAX: usize = 2_500;
+/// The same for a workbook, whose check compiles all of its passes.
+const WORKBOOK_ATTEMPTS_MAX: usize = 50;
 /// Once a compile error has recurred this many times, the search also changes the types of columns that the error does
 /// not mention. The value is the number of pairs of types.
 const REPEATS_BEFORE_OTHERS: usize = TYPES.len().pow(2);
@@ -74,7 +77,7 @@ fn fit(spec: &mut JobSpec, columns: &[EmptyColumn], compile: &dyn Fn(&JobSpec) -
     }
     let names: Vec<_> =
         used.iter().filter_map(|column| Some(column_mut(&mut other, column)?.variable.clone())).collect();
-    let is_found = search(&names, |types| {
+    let is_found = search(&names, ATTEMPTS_MAX, |types| {
         for (column, ty) in used.iter().zip(types) {
             if let Some(column) = column_mut(&mut other, column) {
                 column.ty = TYPES[*ty];
@@ -91,18 +94,45 @@ fn fit(spec: &mut JobSpec, columns: &[EmptyColumn], compile: &dyn Fn(&JobSpec) -
     is_found
 }
 
+/// Gives the `empty` columns of a workbook's input the types that its formulas need. Changes nothing if the workbook is
+/// valid as it is, or with no types.
+pub fn fit_empty_workbook_columns(book: &Workbook, schemas: &mut BookSchemas, empty: &[usize], limits: &FormulaLimits) {
+    let Some(input) = &schemas.input else { return };
+    let is_read = |index: &&usize| {
+        book.formulas().flat_map(words).any(|word| word.eq_ignore_ascii_case(&input.columns[**index].variable))
+    };
+    let used = Vec::from_iter(empty.iter().filter(is_read).copied());
+    let check = |schemas: &BookSchemas| {
+        book.plan(schemas, &book.results(), limits).errors.first().map_or(Ok(()), |error| Err(error.to_string()))
+    };
+    if used.is_empty() || check(schemas).is_ok() {
+        return;
+    }
+    let names = Vec::from_iter(used.iter().map(|index| input.columns[*index].variable.clone()));
+    let mut other = schemas.clone();
+    let is_found = search(&names, WORKBOOK_ATTEMPTS_MAX, |types| {
+        if let Some(input) = &mut other.input {
+            used.iter().zip(types).for_each(|(index, ty)| input.columns[*index].ty = TYPES[*ty]);
+        }
+        check(&other)
+    });
+    if is_found {
+        *schemas = other;
+    }
+}
+
 /// Searches for a combination of column types for which `attempt` succeeds, and returns whether one was found.
 /// `attempt` gets one index into [`TYPES`] per column.
 ///
 /// This is a best-first search that changes one column's type at a time. It prefers combinations that failed with a new
 /// error, and first changes the columns that the error mentions. The work therefore grows with the number of columns,
 /// not with the number of type combinations.
-fn search(names: &[String], mut attempt: impl FnMut(&[usize]) -> Result<(), String>) -> bool {
+fn search(names: &[String], attempts_max: usize, mut attempt: impl FnMut(&[usize]) -> Result<(), String>) -> bool {
     let (mut tried, mut repeats, mut queue) = (HashSet::new(), HashMap::<String, usize>::new(), BinaryHeap::new());
     let (mut candidates, mut depth) = (vec![vec![0; names.len()]], 0);
     loop {
         for types in candidates {
-            if tried.len() == ATTEMPTS_MAX {
+            if tried.len() == attempts_max {
                 return false;
             }
             if !tried.insert(types.clone()) {
@@ -124,7 +154,7 @@ fn search(names: &[String], mut attempt: impl FnMut(&[usize]) -> Result<(), Stri
             types
         };
         let changes = columns.into_iter().flat_map(|column| (0..TYPES.len()).map(move |ty| (column, ty)));
-        candidates = changes.take(ATTEMPTS_MAX).map(changed).collect();
+        candidates = changes.take(attempts_max).map(changed).collect();
         depth = parent_depth + 1;
     }
 }

@@ -30,6 +30,7 @@ mod workbook;
 mod workbook_dir;
 
 pub use caveats::{ColumnCaveat, column_warnings};
+pub use empty::fit_empty_workbook_columns;
 pub use error::PlanError;
 pub use explain::{PlanOperation, PlanStage};
 pub use lower::{limit_rows, lower, take_row_window};

@@ -1,6 +1,6 @@
 //! Opens the files of a workbook within its directory, for the command line and the library.
 
-use crate::{JobTables, OpenTable, PlanError, TableOpener, workbook_table_use};
+use crate::{JobTables, OpenTable, PlanError, TableOpener, fit_empty_workbook_columns, workbook_table_use};
 use quipu_calc::workbook::{BookSchemas, BookTable, Workbook};
 use quipu_dataset::TableUse;
 use quipu_spec::error::{Code, ServiceError};
@@ -101,6 +101,9 @@ impl WorkbookDir {
                     book.refuse_as(&table.at, Code::UnreadableTable, code, message);
                 }
             }
+        }
+        if let Some(input) = &tables.table {
+            fit_empty_workbook_columns(book, schemas, &input.empty, &opener.limits.formula);
         }
         tables
     }

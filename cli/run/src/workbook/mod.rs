@@ -10,7 +10,9 @@ use crate::failure::{Exit, Failure};
 use crate::{Context, Session};
 use quipu_calc::formula::FunctionLibrary;
 use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable, Workbook};
-use quipu_plan::{JobTables, OpenTable, TableOpener, read_workbook_text, workbook_table_use};
+use quipu_plan::{
+    JobTables, OpenTable, TableOpener, fit_empty_workbook_columns, read_workbook_text, workbook_table_use,
+};
 use quipu_spec::error::Code;
 use quipu_spec::job::Scalar;
 use quipu_spec::query::TableSource;
@@ -76,6 +78,9 @@ impl OpenBook {
                     self.book.refuse_as(&table.at, Code::UnreadableTable, query_code, message);
                 }
             }
+        }
+        if let Some(input) = &self.tables.table {
+            fit_empty_workbook_columns(&self.book, &mut self.schemas, &input.empty, &session.formula_limits);
         }
         Ok(())
     }
