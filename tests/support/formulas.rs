@@ -2,13 +2,15 @@
 //!
 //! All randomness comes from [`Choices`], which draws from a seed or from a fuzzer's bytes, so cases are reproducible.
 
+use quipu_calc::budget::ByteBudget;
 use quipu_calc::engine::{Engine, Plan};
 use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaLimits, FormulaType, hostile};
+use quipu_calc::source::{RowSource, SweepSource};
 use quipu_spec::block::{Block, Column, Decimals, RowState, Texts, Values};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
 use quipu_spec::decimal::{Decimal, POWERS_OF_TEN};
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{ColumnType, OnError, Scalar};
+use quipu_spec::job::{Axis, AxisValues, ColumnType, OnError, Scalar};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -649,10 +651,16 @@ pub(crate) fn compare_formula(
     let selected: Option<Vec<bool>> =
         choices.one_in(4).then(|| (0..block.len).map(|_| !choices.word().is_multiple_of(3)).collect());
     let selected = selected.as_deref();
+    let grid = if choices.one_in(3) { on_grid(choices, block) } else { None };
+    let block = grid.as_ref().map_or(block, |(_, _, block)| block);
     let expected = Evaluator::new(&formula, &names, &bindings, &limits).evaluate_where(block, selected, on_error);
     for (choice, plan) in [(TierChoice::Interpreter, interpreted), (TierChoice::Jit, plan(TierChoice::Jit))] {
         let mut values = Values::default();
-        Engine::new(&plan).evaluate(block, selected, on_error, &mut values);
+        let mut engine = Engine::new(&plan);
+        if let Some((sweep, axes, _)) = &grid {
+            engine.use_grid(sweep, axes, &ByteBudget::new("hoisted terms", choices.pick(&[100_000, 10_000_000])));
+        }
+        engine.evaluate(block, selected, on_error, &mut values);
         assert_eq!(values.states, expected.states, "{choice:?}: states of {text}");
         let failed = |values: &Values| values.errors.iter().map(|error| error.row).collect::<Vec<_>>();
         assert_eq!(failed(&values), failed(&expected), "{choice:?}: failed rows of {text}");
@@ -662,6 +670,27 @@ pub(crate) fn compare_formula(
         compare_values(&values, &expected, &format!("{choice:?}: {text}"), block);
     }
     block.len
+}
+
+/// Makes axes of the values in the float and int columns of `block`. Returns their grid, the axis of each column, and the
+/// block with the grid's last rows and no nulls, or `None` if the grid has too few rows.
+fn on_grid(choices: &mut Choices<'_>, block: &Block) -> Option<(SweepSource, Vec<Option<usize>>, Block)> {
+    let mut order = [0, 1, 2, 3, 4, 5];
+    order.sort_by_cached_key(|_| choices.word());
+    let axes = order.map(|column| {
+        let values = (0..block.len).map(|row| block.columns[column].get(row));
+        let values = values.chain([if column < 3 { Scalar::Float(0.5) } else { Scalar::Int(1) }]);
+        let finite = values.filter(|value| !matches!(value, Scalar::Float(float) if !float.is_finite()));
+        let values = AxisValues::List(finite.cycle().take(choices.pick(&[1, 2, 3, 7, 40, 261])).collect());
+        Axis { name: COLUMNS[column].0.to_owned(), values }
+    });
+    let sweep = SweepSource::new(&axes).expect("a grid");
+    let (first_row, mut points) = (sweep.rows().checked_sub(block.len as u64)?, Block::default());
+    sweep.fill(first_row, block.len, &mut points);
+    let mut block = Block { first_row, nulls: vec![None; COLUMNS.len()], ..block.clone() };
+    order.iter().zip(points.columns).for_each(|(column, points)| block.columns[*column] = points);
+    let axes = (0..COLUMNS.len()).map(|column| order.iter().position(|own| *own == column)).collect();
+    Some((sweep, axes, block))
 }
 
 /// Selects enough rows to take each branch, but few enough to be cheap.

@@ -42,9 +42,22 @@ impl RowChecks<'_> {
 }
 
 /// Ints of at most this many bits can be divided as floats without changing the truncated quotient. A non-integer
-/// quotient then has a relative distance of at least 2^-52 from the nearest integer, while the relative rounding error
+/// quotient then has a relative distance of at least 2^-50 from the nearest integer, while the relative rounding error
 /// is at most 2^-53.
-const FLOAT_DIVISION_BITS: u32 = 52;
+const FLOAT_DIVISION_BITS: u32 = 50;
+/// 1.5 * 2^52. Adding an int of at most 51 bits to this float changes its bit pattern by that int, which converts
+/// between the two types on processors that have no vector instruction for it.
+const CONVERSION_OFFSET: f64 = 6_755_399_441_055_744.0;
+
+#[inline(always)]
+fn small_int_to_float(int: u64) -> f64 {
+    float(CONVERSION_OFFSET.to_bits().wrapping_add(int)) - CONVERSION_OFFSET
+}
+
+#[inline(always)]
+fn small_float_to_int(whole: f64) -> u64 {
+    (whole + CONVERSION_OFFSET).to_bits().wrapping_sub(CONVERSION_OFFSET.to_bits())
+}
 
 #[inline(always)]
 fn float(bits: u64) -> f64 {
@@ -484,13 +497,23 @@ fn int_loop(operation: BinaryOperation, a: Lanes<'_>, b: Lanes<'_>, out: &mut [u
     let remainder = operation == B::RemInt;
     if a_bits <= FLOAT_DIVISION_BITS && b_bits <= FLOAT_DIVISION_BITS {
         return checked(a, b, out, checks, |a, b| {
-            let (a, b) = (a as i64, b as i64);
-            let zero = b == 0;
-            let divisor = if zero { 1 } else { b };
-            let quotient = (a as f64 / divisor as f64) as i64;
-            let value = if remainder { a.wrapping_sub(quotient.wrapping_mul(divisor)) } else { quotient };
-            (value as u64, zero.into())
+            let (dividend, divisor) = (small_int_to_float(a), small_int_to_float(b));
+            let quotient = (dividend / divisor).trunc();
+            let value = if remainder { dividend - quotient * divisor } else { quotient };
+            (small_float_to_int(value), (b == 0).into())
         });
+    }
+    if let (Lanes::Each(_), Lanes::All(divisor @ 2..=0x7fff_ffff_ffff_ffff)) = (a, b) {
+        // Multiply by a reciprocal that is exact for magnitudes up to 2^63 (Granlund and Montgomery, 1994).
+        let shift = (divisor - 1).ilog2();
+        let reciprocal = (1_u128 << (64 + shift)).div_ceil(divisor.into()) as u64;
+        each(a, out, |a| {
+            let product = u128::from((a as i64).unsigned_abs()) * u128::from(reciprocal);
+            let (magnitude, sign) = ((product >> 64) as u64 >> shift, ((a as i64) >> 63) as u64);
+            let quotient = (magnitude ^ sign).wrapping_sub(sign);
+            if remainder { a.wrapping_sub(quotient.wrapping_mul(divisor)) } else { quotient }
+        });
+        return false;
     }
     checked(a, b, out, checks, |a, b| {
         let (a, b) = (a as i64, b as i64);
@@ -541,5 +564,24 @@ pub(super) fn widen(values: &[bool], out: &mut [u64]) {
 pub(super) fn narrow(values: &[u64], out: &mut [bool]) {
     for (out, value) in out.iter_mut().zip(values) {
         *out = *value != 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BinaryOperation, Lanes, RowChecks, binary};
+    use quipu_formula::typed::apply_binary;
+
+    #[test]
+    fn int_division_is_exact_at_every_magnitude() {
+        let near = |int: u64| [int.wrapping_sub(1), int, int.wrapping_add(1), int.wrapping_neg(), int / 7 * 5];
+        let ints: Vec<u64> = (0..64).flat_map(|bits| near(1 << bits)).collect();
+        for operation in [BinaryOperation::DivInt, BinaryOperation::RemInt] {
+            for (&a, &b) in ints.iter().flat_map(|a| ints.iter().map(move |b| (a, b))) {
+                let mut out = [0];
+                let failed = binary(operation, Lanes::Each(&[a]), Lanes::All(b), &mut out, RowChecks::Any);
+                assert_eq!((!failed).then_some(out[0]), apply_binary(operation, a, b), "{operation:?} {a} {b}");
+            }
+        }
     }
 }

@@ -16,6 +16,7 @@
 
 mod calls;
 mod dictionary;
+mod grid;
 mod inputs;
 mod interpreter;
 #[cfg(feature = "jit")]
@@ -57,6 +58,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use wide::{Interpreted, ResultSlots};
 
+/// The number of lanes in which the floats of a block are summed.
+pub const SUM_LANES: usize = 16;
+
 /// The maximum number of failing rows that get an error message. Later failures are only counted, since a shard reports
 /// just its first few errors.
 const EXPLAINED_ROWS_MAX: usize = 1_000;
@@ -77,6 +81,7 @@ pub struct Engine {
     #[cfg(feature = "jit")]
     scratch: jit::Scratch,
     widened: Widened,
+    grid: Option<Box<grid::GridRun>>,
     scaled_misses: u32,
     /// A scratch buffer of 64-bit results. It holds a boolean result before the conversion to `bool`, or the results of
     /// a block that is evaluated again to find its failing rows.
@@ -129,6 +134,7 @@ impl Engine {
             #[cfg(feature = "jit")]
             scratch: jit::Scratch::default(),
             widened: Widened::default(),
+            grid: None,
             scaled_misses: 0,
             wide: Vec::new(),
             wide_results: Vec::new(),
@@ -347,8 +353,13 @@ impl Engine {
         tier: EvalTier,
         proven: bool,
         block: &Block,
-        out: ResultSlots<'_, '_>,
+        mut out: ResultSlots<'_, '_>,
     ) -> bool {
+        if let ResultSlots::Bits(outs) = &mut out
+            && self.compute_hoisted(typed, tier, block, outs)
+        {
+            return false;
+        }
         let inputs = self.widened.inputs(typed, block);
         #[cfg(feature = "jit")]
         let out = match out {
@@ -358,7 +369,6 @@ impl Engine {
             },
             out => out,
         };
-        let _ = tier;
         let checks = if typed.defers() {
             RowChecks::Mark(&mut self.marks)
         } else if proven {

@@ -53,7 +53,7 @@ pub struct Plan {
     scaled: Option<Box<Plan>>,
     /// A simpler plan for blocks without nulls, if one exists.
     dense: OnceLock<Option<Box<Plan>>>,
-    /// Rows evaluated so far by all executors.
+    /// Rows that all executors have interpreted while the formula waits to be compiled.
     rows: AtomicU64,
     /// The job's row count, or 0 if it is unknown.
     job_rows: u64,
@@ -336,9 +336,10 @@ impl Plan {
             TierChoice::Jit => self.jit_or_interpreter(),
             TierChoice::Auto if rows < FEW_ROWS => EvalTier::Evalexpr,
             TierChoice::Auto => {
-                let before = self.rows.fetch_add(rows as u64, Ordering::Relaxed);
+                let before = self.rows.load(Ordering::Relaxed);
                 let operations = self.typed.as_ref().map_or(1, |typed| typed.instructions().len().max(1)) as u64;
                 if before < JIT_ROWS_MIN || before.max(self.job_rows) < JIT_ROWS_MIN + JIT_OPERATIONS_MIN / operations {
+                    self.rows.fetch_add(rows as u64, Ordering::Relaxed);
                     EvalTier::Interpreter
                 } else {
                     self.jit_or_interpreter()

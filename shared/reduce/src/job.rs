@@ -154,14 +154,9 @@ impl JobReducers {
     /// Returns whether the partial would be the same if these values were at other positions in their block. That is
     /// the case for ints and decimals whose only reductions are `count`, `sum` and `mean`.
     pub fn ignores_positions(&self, values: &Values) -> bool {
-        let only_sums = |set: &ReducerSet| {
-            set.reductions
-                .iter()
-                .all(|reduction| matches!(reduction, Reduction::Count | Reduction::Sum | Reduction::Mean))
-        };
         let only_sums = match self {
-            Self::One(set) => only_sums(set),
-            Self::Several(columns) => columns.sets.iter().all(only_sums),
+            Self::One(set) => set.has_only_sums_and_counts(),
+            Self::Several(columns) => columns.sets.iter().all(ReducerSet::has_only_sums_and_counts),
             Self::Groups(_) | Self::Further(..) => false,
         };
         let is_exact = |(value, state): (&Scalar, &RowState)| {
@@ -305,6 +300,15 @@ impl JobReducers {
         match self {
             Self::Further(_, inner) => inner,
             first => first,
+        }
+    }
+
+    /// Returns the reducers of the current pass, if they read one column and have no groups.
+    pub fn only_set(&mut self) -> Option<&mut ReducerSet> {
+        match self.current() {
+            Self::One(set) => Some(set),
+            Self::Several(ColumnReducers { sets, .. }) if sets.len() == 1 => sets.first_mut(),
+            _ => None,
         }
     }
 

@@ -7,7 +7,7 @@ use super::extremes::{End, Extreme, InputCell, Number, input_cell};
 use super::histogram::Histogram;
 use super::json::{cell_json, float_json, number_json, optional, row_json};
 use super::kernels::{self, count_valid};
-use super::lanes::{Dense, Mask, Sparse};
+use super::lanes::{self, Dense, LANES, Mask, Sparse};
 use super::limits::DISTINCT_EXACT_MAX;
 use super::moments::{MomentTree, Moments};
 use super::parse::{self, ranked_rows, reduction_name};
@@ -139,6 +139,26 @@ impl ReducerSet {
     /// If the values do not form a block: they are unaligned, too many, or lack a state for each value.
     pub fn push(&mut self, block: &Block, values: &Values) -> Result<(), RowError> {
         self.push_with(block, values, values)
+    }
+
+    /// Returns whether the reductions need no more of a block of floats than [`Self::push_sum`] takes.
+    pub fn only_sums(&self) -> bool {
+        !self.exact && self.has_only_sums_and_counts()
+    }
+
+    pub(super) fn has_only_sums_and_counts(&self) -> bool {
+        self.reductions.iter().all(|reduction| matches!(reduction, Reduction::Count | Reduction::Sum | Reduction::Mean))
+    }
+
+    /// Adds a block of `rows` floats whose i-th was added to `lanes[i % 16]`, in row order. Returns false, and adds
+    /// nothing, if their sum is not finite: [`Self::push`] then needs the values.
+    pub fn push_sum(&mut self, lanes: [f64; LANES], rows: u64) -> bool {
+        let sum = lanes::add(lanes);
+        if sum.is_finite() {
+            self.count = self.count.saturating_add(rows);
+            self.sums.iter_mut().for_each(|sums| sums.push_block_sum(sum, rows));
+        }
+        sum.is_finite()
     }
 
     /// Like [`Self::push`], but also takes `second`, the second argument of two-column reductions such as `corr`.

@@ -69,6 +69,12 @@ impl Sums {
         self.float_count = self.float_count.saturating_add(count);
     }
 
+    /// Adds the finite sum of a block's `count` floats.
+    pub(super) fn push_block_sum(&mut self, sum: f64, count: u64) {
+        self.floats.add(sum);
+        self.float_count = self.float_count.saturating_add(count);
+    }
+
     /// Adds booleans as 0 and 1.
     pub(super) fn add_truths(&mut self, truths: u64, count: u64) {
         self.ints = self.ints.saturating_add(truths.into());

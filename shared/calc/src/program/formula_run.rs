@@ -4,7 +4,8 @@
 //! with a failing row is therefore evaluated again formula by formula, which gives the same errors as evalexpr. Both
 //! paths give bit-identical results.
 
-use super::formulas::{FormulaSet, FormulaStage, PlanReads};
+use super::formulas::{FormulaSet, FormulaStage, PlanReads, SetFormula};
+use super::grid::ShardGrid;
 use super::sheet::ValueSource;
 use super::supplied::{Supplied, SupplyRun};
 use super::{RunControl, guard};
@@ -87,6 +88,45 @@ impl<'a> FormulaRun<'a> {
             errors: Vec::new(),
             _charge: memory.charge(counted * BLOCK_ROWS * VALUE_BYTES)?,
         })
+    }
+
+    /// Creates the engines of the stages, and lets them hoist terms over `grid`.
+    pub(super) fn use_grid(&mut self, grid: &ShardGrid<'_>) -> Result<(), StepError> {
+        let connected = |plan, reads| -> Result<_, StepError> {
+            let mut engine = Engine::new(plan).for_run(self.memory, self.control)?;
+            grid.connect(&mut engine, reads);
+            Ok(Some(engine))
+        };
+        for (stage, engine) in self.set.stages.iter().zip(&mut self.joined) {
+            if let Some(joined) = &stage.joined {
+                *engine = connected(&joined.plan, &joined.reads)?;
+                continue;
+            }
+            for index in stage.formulas.clone() {
+                self.engines[index] = connected(&self.set.formulas[index].plan, &self.set.formulas[index].reads)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the engine that does all the work of the set, if there is one and its only result is that of `formula`.
+    pub(super) fn only_engine(&mut self, formula: usize) -> Option<&mut Engine> {
+        let set = self.set;
+        let at = set.stages.iter().position(|stage| stage.formulas.contains(&formula))?;
+        let (own, engine) = match &set.stages[at].joined {
+            Some(joined) if matches!(joined.values[..], [(only, _)] if only == formula) => {
+                (set.stages[at].formulas.clone(), &mut self.joined[at])
+            }
+            Some(_) => return None,
+            None => (formula..formula + 1, &mut self.engines[formula]),
+        };
+        let is_covered = |(index, other): (usize, &SetFormula)| {
+            let is_constant = other.plan.typed().is_ok_and(|typed| typed.constant_boolean().is_some());
+            other.supplied.is_none() && (own.contains(&index) || is_constant)
+        };
+        let is_alone =
+            set.condition.is_none() && set.unique.is_none() && set.formulas.iter().enumerate().all(is_covered);
+        if is_alone { engine.as_mut() } else { None }
     }
 
     /// Returns the tier that has evaluated most rows.
@@ -355,7 +395,9 @@ fn take_inputs(reads: &PlanReads, block: &mut Block, values: &mut [Values], view
             ValueSource::Formula(formula) => {
                 let values = &mut values[formula];
                 let is_null = |state: &RowState| *state == RowState::Null;
-                let nulls = values.states.iter().any(is_null).then(|| values.states.iter().map(is_null).collect());
+                // Unlike `any`, this fold is vectorised.
+                let has_nulls = values.states.iter().fold(false, |any, state| any | is_null(state));
+                let nulls = has_nulls.then(|| values.states.iter().map(is_null).collect());
                 (std::mem::replace(&mut values.column, no_column()), nulls)
             }
         };

@@ -12,6 +12,7 @@ mod fingerprint;
 mod formula_program;
 mod formula_run;
 mod formulas;
+mod grid;
 mod guard;
 mod intervals;
 mod key_encoding;

@@ -10,6 +10,7 @@ use super::draws::StepRun;
 use super::filter::{Filter, FilterRun};
 use super::formula_run::{BlockRows, FormulaRun};
 use super::formulas::Reduced;
+use super::grid::{ShardGrid, reduce_without_inputs};
 use super::nulls::{BlockFill, NullValue, take_cell_errors};
 use super::output::ShardText;
 use super::sheet::ValueSource;
@@ -25,7 +26,7 @@ use bytes::Bytes;
 use quipu_formula::{Evaluator, Formula, FormulaError, Symbols};
 use quipu_kernel::budget::{Charge, OverBudget};
 use quipu_kernel::memory::RunMemory;
-use quipu_reduce::{JobReducers, KeyColumn, ranked_rows};
+use quipu_reduce::{JobReducers, KeyColumn, ReducerSet, ranked_rows};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::block::{Block, Column, Decimals, RowError, RowState, Values};
@@ -173,8 +174,12 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
         }
         (JobKind::Sweep { .. } | JobKind::Sample { .. }, _) => {
             let renderer = RowRenderer::new(&prepared.column_names(), &prepared.layout, spec.cell_format());
-            let rows = GeneratedRows::new(task, prepared, renderer)?;
-            Shard::new(task, prepared, 0)?.run(RowsInColumns::new(rows, prepared, task.memory)?)
+            let mut rows = GeneratedRows::new(task, prepared, renderer)?;
+            let mut shard = Shard::new(task, prepared, 0)?;
+            if let Some(grid) = ShardGrid::new(prepared, task.memory) {
+                rows.next_row = shard.begin_on_grid(&grid)?;
+            }
+            shard.run(RowsInColumns::new(rows, prepared, task.memory)?)
         }
         (JobKind::Eval { .. }, _) => Err(RunError::Input("an eval shard came without its formulas".into()).into()),
     }
@@ -428,6 +433,22 @@ impl<'a> Shard<'a> {
             failed: 0,
             errors: Vec::new(),
         })
+    }
+
+    /// Prepares the formulas for `grid`, and reduces the leading blocks that need no inputs. Returns the next row.
+    fn begin_on_grid(&mut self, grid: &ShardGrid<'_>) -> Result<u64, StepError> {
+        let ShardRun { range, control, memory, .. } = self.task;
+        self.formulas.use_grid(grid)?;
+        // The draws of a sample can fail rows, even if no formula reads them.
+        if let (JobKind::Sweep { .. }, None, [formula]) =
+            (&self.spec.kind, self.spec.end_row, &self.reduced.columns[..])
+            && let Some(reducers) = self.reducers.as_mut().filter(|reducers| !reducers.wants_inputs())
+            && let (Some(set), Some(engine)) = (reducers.only_set(), self.formulas.only_engine(*formula))
+        {
+            let mut charge = |set: &ReducerSet| Ok(memory.resize(&mut self.charge, set.memory_bytes())?);
+            self.rows = reduce_without_inputs(engine, set, range.clone(), control, &mut charge)? - range.start;
+        }
+        Ok(range.start + self.rows)
     }
 
     fn run(mut self, mut rows: impl Rows) -> Result<ProgramOutput, StepError> {

@@ -1,32 +1,46 @@
-//! The JIT tier: compiles the intermediate representation with Cranelift, for long runs.
+//! The JIT tier: compiles the intermediate representation to AVX2 or NEON code, for long runs.
 //!
-//! The code handles two rows per 128-bit vector, and several vectors per loop iteration. An operation without a vector
-//! instruction, such as integer multiplication, runs on each lane in turn. Rows that do not fill an iteration run in
-//! padded buffers, so there is no scalar version of the code whose results could differ. Functions that IEEE 754 does
-//! not define exactly are block kernels of [`quipu_kernel::math`]. The code is split at their calls ([`plan`]) and this
-//! module calls them, so generated code makes no calls.
+//! An operation without vector instructions, such as `sin` or an int division, is a kernel over a chunk of rows. [`plan`]
+//! splits a formula at the kernels, and this module calls them, so generated code makes no calls. Each segment between
+//! them passes through [`operations`], [`unroll`], [`allocation`] and the processor's encoder. Rows that do not fill a
+//! loop iteration run in padded buffers, so there is no scalar version of the code whose results could differ.
 //!
 //! Results are bit-identical to [`quipu_formula::typed::apply_unary`] and `apply_binary`. Nothing is contracted or
 //! reordered: each instruction becomes the same IEEE 754 operations on every machine.
 
+mod allocation;
+#[cfg(not(target_arch = "aarch64"))]
+mod avx2;
 mod code;
-mod emit;
-mod lanes;
+#[cfg(target_arch = "aarch64")]
+mod neon;
 mod operations;
 mod plan;
 #[cfg(test)]
 mod tests;
+mod unroll;
+mod vector;
 
+use crate::SUM_LANES;
+use crate::lanes::{self, Lanes, RowChecks};
+#[cfg(not(target_arch = "aarch64"))]
+use avx2 as encoder;
+use bytemuck::{cast_slice, cast_slice_mut};
 use code::MachineCode;
+#[cfg(target_arch = "aarch64")]
+use neon as encoder;
 use plan::{Call, CodePlan, CodeStep, Kernel, Operand};
-use quipu_formula::typed::TypedFormula;
-use quipu_kernel::math::Argument;
+use quipu_formula::typed::{TypedFormula, UnaryOperation};
 use quipu_kernel::prefetch::{BlockPrefetcher, LINE_BYTES};
+use smallvec::SmallVec;
 use std::ops::Range;
+use vector::{FAILURE_VECTOR, VECTOR_ROWS};
+
+/// Compiled loops handle a multiple of this many rows.
+const PASS_ROWS: usize = SUM_LANES;
 
 /// The maximum size of a formula that the JIT compiles, in work units: an operation counts as 1, and an operation with
-/// a failure check as 5. Compiling takes 4 us per operation in short formulas. The time grows superlinearly, especially
-/// for checked int operations, and is about 30 to 60 ms at this limit. Longer formulas run on the interpreter.
+/// a failure check as 5. The code of a longer formula would not fit in the instruction cache, so it is interpreted.
 const COMPILED_WORK_MAX: usize = 2048;
 
 /// The work units that a failure check adds to an operation, which itself counts as 1.
@@ -50,8 +64,7 @@ pub(crate) struct Compiled {
     plan: CodePlan,
     inputs: usize,
     results: usize,
-    /// Rows per iteration of the compiled loops.
-    pass_rows: usize,
+    options: CodeOptions,
     /// Rows per chunk. Unlimited if the formula has no kernels.
     chunk_rows: usize,
 }
@@ -63,6 +76,22 @@ pub(crate) enum Checks {
     Checked,
     /// The caller has proven that no row fails: the code has no checks, and int arithmetic wraps.
     Proven,
+}
+
+/// The variant of a formula's code.
+#[derive(Clone, Debug)]
+pub(crate) struct CodeOptions {
+    pub checks: Checks,
+    /// Marks the inputs that have one value for all rows of a call, and are passed as a slice of that value.
+    pub uniform: Vec<bool>,
+    /// Whether the code is for [`Compiled::sum`] instead of [`Compiled::run`]. The only result must then be a float.
+    pub sums: bool,
+}
+
+impl CodeOptions {
+    fn is_uniform(&self, input: usize) -> bool {
+        self.uniform.get(input) == Some(&true)
+    }
 }
 
 /// The reason why a formula was not compiled.
@@ -82,25 +111,26 @@ pub(crate) enum JitError {
     #[error("gcd, lcm, binomial and factorial are interpreted")]
     IntFunction,
     /// The JIT does not support this processor.
-    #[error("the JIT does not support this processor: {0}")]
-    Processor(String),
+    #[error("the JIT needs x86-64 with AVX2, or 64-bit Arm")]
+    Processor,
     /// The system refuses executable memory, as a hardened system may.
     #[error("get executable memory: {0}; allow it to this process or switch the compiler off")]
-    Memory(String),
-    /// A bug in the compiler.
-    #[error("compile the formula: {0}")]
-    Compile(String),
+    Memory(std::io::Error),
+    /// The assembler has refused the code, as it does if a loop is too long for a branch.
+    #[error("assemble the formula: {0}")]
+    Assemble(#[from] dynasmrt::DynasmError),
 }
 
 /// Per-thread buffers, reused across formulas. They grow to fit the largest formula and never shrink.
 #[derive(Debug, Default)]
 pub(crate) struct Scratch {
     slots: Vec<SlotBuffer>,
-    /// The address table of columns, results and slots that is passed to the compiled code.
-    table: Vec<usize>,
-    /// The last rows of each column, padded to a whole loop iteration.
+    frame: SlotBuffer,
+    /// The argument table of [`MachineCode::call`].
+    table: Vec<u64>,
+    /// The rows of each input and result, padded to a whole loop iteration.
     padded: Vec<u64>,
-    padded_out: Vec<u64>,
+    kernel_failed: bool,
     prefetcher: BlockPrefetcher,
 }
 
@@ -108,21 +138,21 @@ pub(crate) struct Scratch {
 /// two lines.
 #[derive(Debug, Default)]
 struct SlotBuffer {
-    values: Vec<f64>,
+    values: Vec<u64>,
     start: usize,
 }
 
 impl SlotBuffer {
     fn new(rows: usize) -> Self {
-        let values = vec![0.0; rows + LINE_BYTES / size_of::<f64>()];
-        Self { start: values.as_ptr().addr().wrapping_neg() % LINE_BYTES / size_of::<f64>(), values }
+        let values = vec![0; rows + LINE_BYTES / size_of::<u64>()];
+        Self { start: values.as_ptr().addr().wrapping_neg() % LINE_BYTES / size_of::<u64>(), values }
     }
 
-    fn rows(&self) -> &[f64] {
+    fn rows(&self) -> &[u64] {
         &self.values[self.start..]
     }
 
-    fn rows_mut(&mut self) -> &mut [f64] {
+    fn rows_mut(&mut self) -> &mut [u64] {
         &mut self.values[self.start..]
     }
 }
@@ -133,24 +163,28 @@ impl Compiled {
     /// # Errors
     /// If the formula is too long, the processor too old, or the system refuses executable memory.
     pub(crate) fn new(formula: &TypedFormula, checks: Checks) -> Result<Self, JitError> {
+        Self::with_options(formula, CodeOptions { checks, uniform: Vec::new(), sums: false })
+    }
+
+    /// Like [`Self::new`], for any variant of the code.
+    pub(crate) fn with_options(formula: &TypedFormula, options: CodeOptions) -> Result<Self, JitError> {
         if formula.instructions().iter().any(|instruction| instruction.operation.is_int_function()) {
             return Err(JitError::IntFunction);
         }
-        let work = work(formula, checks);
+        let work = work(formula, options.checks);
         if work > COMPILED_WORK_MAX {
             return Err(JitError::TooLong { work });
         }
-        let plan = CodePlan::new(formula).ok_or_else(|| JitError::Compile("a value has no place".into()))?;
-        let pass_rows = emit::pass_rows(formula);
+        let plan = CodePlan::new(formula, options.checks);
         let chunk_rows = match plan.slots {
-            0 => usize::MAX - usize::MAX % pass_rows,
+            0 => usize::MAX - usize::MAX % PASS_ROWS,
             // Round the chunk size down to a multiple of `CHUNK_ROWS_MIN`, so that a chunk always consists of whole
             // loop iterations.
             slots => (CHUNK_VALUES / slots).clamp(CHUNK_ROWS_MIN, CHUNK_ROWS) / CHUNK_ROWS_MIN * CHUNK_ROWS_MIN,
         };
-        let code = MachineCode::compile(formula, &plan, checks)?;
+        let code = MachineCode::compile(formula, &plan, &options, code::load)?;
         let (inputs, results) = (formula.inputs().len(), formula.results().len());
-        Ok(Self { code, plan, inputs, results, pass_rows, chunk_rows })
+        Ok(Self { code, plan, inputs, results, options, chunk_rows })
     }
 
     /// Evaluates the formula into `outs`, one slice per result. `inputs[i]` holds the bits of input i, for at least as
@@ -161,106 +195,142 @@ impl Compiled {
     /// If the number of inputs, results or rows does not match.
     pub(crate) fn run(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]]) -> bool {
         let rows = outs.first().map_or(0, |out| out.len());
-        assert!(inputs.len() == self.inputs && outs.len() == self.results, "wrong number of input or result columns");
-        assert!(inputs.iter().all(|input| input.len() >= rows), "an input is shorter than the results");
+        assert!(!self.options.sums && outs.len() == self.results, "wrong number of result columns");
         assert!(outs.iter().all(|out| out.len() == rows), "the results differ in length");
-        scratch.reserve(self);
-        let whole = rows - rows % self.pass_rows;
-        let mut failed = false;
-        let mut first = 0;
-        while first < whole {
-            let last = first.saturating_add(self.chunk_rows).min(whole);
-            failed |= self.chunk(scratch, |index| &inputs[index][first..last], outs, first..last);
-            first = last;
+        scratch.prepare(self);
+        let whole = rows - rows % PASS_ROWS;
+        self.chunks(scratch, inputs, outs, 0..whole);
+        if 0 < whole && whole < rows {
+            // Computing a few rows twice is cheaper than padding.
+            self.chunks(scratch, inputs, outs, rows - PASS_ROWS..rows);
+        } else if whole < rows {
+            self.padded(scratch, inputs, outs, rows);
         }
+        scratch.has_failed()
+    }
+
+    /// Like [`Self::run`], but adds the result of row i to `lanes[i % SUM_LANES]`, in row order. No lane may be -0.
+    pub(crate) fn sum(
+        &self,
+        scratch: &mut Scratch,
+        inputs: &[&[u64]],
+        rows: usize,
+        lanes: &mut [f64; SUM_LANES],
+    ) -> bool {
+        assert!(self.options.sums, "this code writes columns");
+        scratch.prepare(self);
+        let whole = rows - rows % PASS_ROWS;
+        scratch.sums().copy_from_slice(lanes);
+        self.chunks(scratch, inputs, &mut [], 0..whole);
+        lanes.copy_from_slice(scratch.sums());
         if whole < rows {
-            failed |= self.tail(scratch, inputs, outs, whole..rows);
+            // After one iteration from zero, each lane holds the result of one row.
+            scratch.sums().fill(0.0);
+            let first = rows.saturating_sub(PASS_ROWS);
+            if whole > 0 {
+                self.chunks(scratch, inputs, &mut [], first..rows);
+            } else {
+                self.padded(scratch, inputs, &mut [], rows);
+            }
+            let last_rows = &scratch.sums()[whole - first..rows - first];
+            lanes.iter_mut().zip(last_rows).for_each(|(lane, value)| *lane += value);
         }
-        failed
+        scratch.has_failed()
     }
 
     /// Makes the kernels of the next [`Self::run`] prefetch `columns`.
     pub(crate) fn prefetch<'a>(&self, scratch: &mut Scratch, columns: impl Iterator<Item = &'a [u8]>) {
-        let prefetches = |step: &&CodeStep| matches!(step, CodeStep::Kernel(Kernel { call: Call::One(..), .. }));
+        let prefetches = |step: &&CodeStep| {
+            matches!(step, CodeStep::Kernel(Kernel { call: Call::One(UnaryOperation::Math(_), _), .. }))
+        };
         scratch.prefetcher.start(columns, self.plan.steps.iter().filter(prefetches).count());
     }
 
-    /// Evaluates the remaining rows that do not fill a whole loop iteration. They are padded with copies of the last
-    /// row, so the padding fails only if that row does.
-    fn tail(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]], rows: Range<usize>) -> bool {
-        let mut padded = std::mem::take(&mut scratch.padded);
-        let mut padded_out = std::mem::take(&mut scratch.padded_out);
-        for (input, padded) in inputs.iter().zip(padded.chunks_exact_mut(self.pass_rows)) {
-            let (own, rest) = padded.split_at_mut(rows.len());
-            own.copy_from_slice(&input[rows.clone()]);
-            rest.fill(input[rows.end - 1]);
+    /// Evaluates fewer rows than a loop iteration takes. They are padded with copies of the first row, so the padding
+    /// fails only if that row does.
+    fn padded(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]], rows: usize) {
+        let mut buffer = std::mem::take(&mut scratch.padded);
+        buffer.resize((inputs.len() + outs.len()) * PASS_ROWS, 0);
+        let mut columns = buffer.chunks_exact_mut(PASS_ROWS);
+        {
+            let mut padded_inputs = SmallVec::<[&[u64]; 16]>::new();
+            for (input, padded) in inputs.iter().zip(&mut columns) {
+                padded.fill(input[0]);
+                padded[..rows].iter_mut().zip(*input).for_each(|(to, from)| *to = *from);
+                padded_inputs.push(padded);
+            }
+            let mut padded_outs: SmallVec<[&mut [u64]; 16]> = columns.collect();
+            self.chunks(scratch, &padded_inputs, &mut padded_outs, 0..PASS_ROWS);
+            for (out, padded) in outs.iter_mut().zip(&padded_outs) {
+                out.copy_from_slice(&padded[..rows]);
+            }
         }
-        let column = |index: usize| &padded[index * self.pass_rows..(index + 1) * self.pass_rows];
-        let mut padded_outs: Vec<&mut [u64]> = padded_out.chunks_exact_mut(self.pass_rows).take(outs.len()).collect();
-        let failed = self.chunk(scratch, column, &mut padded_outs, 0..self.pass_rows);
-        for (out, padded) in outs.iter_mut().zip(&padded_outs) {
-            out[rows.clone()].copy_from_slice(&padded[..rows.len()]);
-        }
-        scratch.padded = padded;
-        scratch.padded_out = padded_out;
-        failed
+        scratch.padded = buffer;
     }
 
-    /// Evaluates one chunk, which must consist of whole loop iterations, and writes the results to `range` in each of
-    /// `outs`. `column(i)` must return exactly the chunk's rows of input i.
-    fn chunk<'a>(
-        &self,
-        scratch: &mut Scratch,
-        column: impl Fn(usize) -> &'a [u64],
-        outs: &mut [&mut [u64]],
-        range: Range<usize>,
-    ) -> bool {
+    /// Evaluates a multiple of [`PASS_ROWS`] rows.
+    fn chunks(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]], mut rows: Range<usize>) {
+        assert_eq!(inputs.len(), self.inputs, "wrong number of input columns");
+        while !rows.is_empty() {
+            let end = rows.start.saturating_add(self.chunk_rows).min(rows.end);
+            self.chunk(scratch, inputs, outs, rows.start..end);
+            rows.start = end;
+        }
+    }
+
+    fn chunk(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]], range: Range<usize>) {
         let rows = range.len();
-        let Scratch { slots, table, prefetcher, .. } = scratch;
+        let Scratch { slots, frame, table, prefetcher, kernel_failed, .. } = scratch;
+        let input = |index: usize| {
+            let values = inputs[index];
+            if self.options.is_uniform(index) { Lanes::All(values[0]) } else { Lanes::Each(&values[range.clone()]) }
+        };
+        let address = |values: &mut [u64]| values.as_mut_ptr().expose_provenance() as u64;
         table.clear();
-        table.extend((0..self.inputs).map(|index| column(index).as_ptr().expose_provenance()));
-        table.extend(outs.iter_mut().map(|out| out[range.clone()].as_mut_ptr().expose_provenance()));
-        table.extend(
-            slots.iter_mut().take(self.plan.slots).map(|slot| slot.rows_mut().as_mut_ptr().expose_provenance()),
-        );
-        let mut failed = false;
+        table.extend((0..self.inputs).map(|index| match input(index) {
+            Lanes::All(value) => value,
+            Lanes::Each(values) => values.as_ptr().expose_provenance() as u64,
+        }));
+        table.extend(outs.iter_mut().map(|out| address(&mut out[range.clone()])));
+        table.resize(self.inputs + self.results, 0);
+        table.extend(slots[..self.plan.slots].iter_mut().map(|slot| address(&mut slot.rows_mut()[..rows])));
         let mut segment = 0;
         for step in &self.plan.steps {
             match step {
                 CodeStep::Segment(_) => {
-                    // SAFETY: the table holds the addresses of every input, result and slot of the plan, in the order
-                    // of `emit::AddressTable`. Each address points to at least `rows` values. `rows` is a positive
-                    // multiple of `pass_rows`, because `range` is a non-empty chunk of whole loop iterations, and
-                    // `reserve` sized the slots to `chunk_rows`. Results and slots are writable, and do not overlap.
-                    // The slots are not moved or resized while the table is in use: the kernels below only borrow their
-                    // contents.
+                    // SAFETY: each address in the table is that of a slice of `rows` values, and `outs` lacks a result
+                    // only if the code sums it. Results and slots are borrowed mutably, so they do not overlap. The
+                    // slots are not moved or resized while the table is in use: kernels only borrow their contents.
                     #[allow(unsafe_code, reason = "machine code is called by address")]
-                    let failed_here = unsafe { self.code.call(segment, table, rows) };
-                    failed |= failed_here;
+                    unsafe {
+                        self.code.call(segment, table, rows, frame.rows_mut());
+                    }
                     segment += 1;
                 }
                 CodeStep::Kernel(kernel) => {
                     // Move the output buffer out of `slots`, so that the argument buffers can be borrowed while it is
                     // written. A kernel's output slot is never one of its arguments.
                     let mut values = std::mem::take(&mut slots[kernel.out]);
-                    let each = |source: Operand| match source {
-                        Operand::Input(index) => Argument::Each(bytemuck::cast_slice(column(index))),
-                        Operand::Slot(slot) => Argument::Each(&slots[slot].rows()[..rows]),
-                        Operand::Constant(value) => Argument::All(value),
+                    let argument = |source: Operand| match source {
+                        Operand::Input(index) => input(index),
+                        Operand::Slot(slot) => Lanes::Each(&slots[slot].rows()[..rows]),
+                        Operand::Constant(bits) => Lanes::All(bits),
                     };
                     let out = &mut values.rows_mut()[..rows];
-                    match kernel.call {
-                        Call::One(function, a) => match each(a) {
-                            Argument::Each(a) => function.over_prefetching(a, out, prefetcher),
-                            Argument::All(a) => out.fill(function.apply(a)),
-                        },
-                        Call::Two(function, a, b) => function.over(each(a), each(b), out),
-                    }
+                    *kernel_failed |= match kernel.call {
+                        Call::One(UnaryOperation::Math(function), a) if let Lanes::Each(a) = argument(a) => {
+                            function.over_prefetching(cast_slice(a), cast_slice_mut(out), prefetcher);
+                            false
+                        }
+                        Call::One(operation, a) => lanes::unary(operation, argument(a), out, RowChecks::Any),
+                        Call::Two(operation, a, b) => {
+                            lanes::binary(operation, argument(a), argument(b), out, RowChecks::Any)
+                        }
+                    };
                     slots[kernel.out] = values;
                 }
             }
         }
-        failed
     }
 }
 
@@ -275,7 +345,8 @@ fn work(formula: &TypedFormula, checks: Checks) -> usize {
 }
 
 impl Scratch {
-    fn reserve(&mut self, compiled: &Compiled) {
+    /// Sizes the buffers for `compiled`, and clears the failures.
+    fn prepare(&mut self, compiled: &Compiled) {
         if self.slots.len() < compiled.plan.slots {
             self.slots.resize_with(compiled.plan.slots, SlotBuffer::default);
         }
@@ -284,13 +355,22 @@ impl Scratch {
                 *slot = SlotBuffer::new(compiled.chunk_rows);
             }
         }
-        let padded = compiled.inputs * compiled.pass_rows;
-        if self.padded.len() < padded {
-            self.padded.resize(padded, 0);
+        if self.frame.rows().len() < compiled.code.frame_words {
+            self.frame = SlotBuffer::new(compiled.code.frame_words);
         }
-        let padded_out = compiled.results * compiled.pass_rows;
-        if self.padded_out.len() < padded_out {
-            self.padded_out.resize(padded_out, 0);
-        }
+        self.failures().fill(0);
+        self.kernel_failed = false;
+    }
+
+    fn sums(&mut self) -> &mut [f64] {
+        cast_slice_mut(&mut self.frame.rows_mut()[..SUM_LANES])
+    }
+
+    fn failures(&mut self) -> &mut [i64] {
+        cast_slice_mut(&mut self.frame.rows_mut()[FAILURE_VECTOR * VECTOR_ROWS..][..VECTOR_ROWS])
+    }
+
+    fn has_failed(&mut self) -> bool {
+        self.kernel_failed || self.failures().iter().any(|lane| *lane < 0)
     }
 }

@@ -1,364 +1,339 @@
-//! Translates each operation to Cranelift instructions, bit-identical to `apply_unary` and `apply_binary`.
+//! Translates a segment to operations on one vector of rows, bit-identical to `apply_unary` and `apply_binary`.
+//!
+//! A boolean is a mask in a register, and 0 or 1 in memory.
 
-use super::lanes::{Body, LaneRows};
-use cranelift_codegen::ir::{InstBuilder, Value, condcodes::FloatCC, condcodes::IntCC, types};
-use quipu_formula::typed::{BinaryOperation, Comparison, Operation, Register, RegisterType, UnaryOperation};
-use quipu_kernel::math::TWO_63;
+use super::plan::{CodePlan, Segment, constant};
+use super::vector::{VectorAddress, VectorOperation as V};
+use super::{Checks, CodeOptions};
+use quipu_formula::typed::{
+    BinaryOperation, Comparison, Operation, Register, RegisterType, TypedFormula, UnaryOperation,
+};
+use quipu_kernel::math::{Function2, canonical};
 
 /// The greatest float below one half. Adding it before truncation rounds halves away from 0, without rounding up any
 /// smaller fraction.
 const BELOW_HALF: f64 = 0.499_999_999_999_999_94;
+const SIGN: u64 = 1 << 63;
 
-/// Emits the instructions that compute `register` within a segment.
-pub(super) fn compute(body: &mut Body<'_, '_>, register: Register) {
-    let rows = match body.shape.formula.instructions()[register as usize].operation {
-        // Emit nothing for these operations. Inputs and constants are loaded where they are used, and math kernels run
-        // as separate steps outside the compiled code.
-        Operation::Input(_)
-        | Operation::Constant(_)
-        | Operation::Unary(UnaryOperation::Math(_), _)
-        | Operation::Binary(BinaryOperation::Math(_), ..) => return,
-        Operation::Unary(operation, a) => unary(body, operation, a),
-        Operation::Binary(operation, a, b) => binary(body, operation, a, b),
-        Operation::Select(condition, yes, no) => select(body, condition, yes, no),
-    };
-    body.set(register, rows);
+/// One step for one vector of rows. Operands are the indexes of earlier nodes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum VectorNode {
+    /// Reads the column at this position of the argument table.
+    Column(usize),
+    /// Reads a value that is the same in all rows.
+    Uniform(VectorAddress),
+    Apply(V, [usize; 3]),
+    /// Writes a value to the column at this position of the argument table.
+    Store {
+        position: usize,
+        value: usize,
+    },
+    /// Adds a float to the lanes of the sum.
+    Sum(usize),
+    /// Fails the rows in which the sign bit is set.
+    Fail(usize),
 }
 
-fn unary(body: &mut Body<'_, '_>, operation: UnaryOperation, a: Register) -> LaneRows {
-    use UnaryOperation as U;
-    match operation {
-        U::IntToFloat => int_to_float(body, a),
-        U::FloatToInt => float_to_int(body, a),
-        U::NegateInt | U::AbsInt | U::BitNot | U::Not if body.by_one(&[a]) => {
-            let pair = body.pair(a);
-            LaneRows::Pair(pair.map(|a| unary_one(body, operation, a)))
-        }
-        _ => {
-            let a = body.vector(a);
-            LaneRows::Vector(unary_vector(body, operation, a))
+/// Returns the nodes of `segment`, and appends the constants that they read to `constants`.
+pub(super) fn translate(
+    formula: &TypedFormula,
+    (plan, segment): (&CodePlan, &Segment),
+    options: &CodeOptions,
+    constants: &mut Vec<u64>,
+) -> Vec<VectorNode> {
+    let values = vec![None; formula.instructions().len()];
+    let mut translator = Translator { formula, plan, options, constants, values, nodes: Vec::new() };
+    for &register in &segment.computed {
+        let value = translator.compute(register);
+        translator.values[register as usize] = Some(value);
+        if let Some(position) = translator.slot_position(register) {
+            translator.store(position, value, formula.type_of(register));
         }
     }
+    for &index in &segment.results {
+        translator.result(index);
+    }
+    translator.nodes
 }
 
-/// Emits the scalar version of an operation on an int or boolean.
-fn unary_one(body: &mut Body<'_, '_>, operation: UnaryOperation, a: Value) -> Value {
-    match operation {
-        UnaryOperation::NegateInt | UnaryOperation::AbsInt => {
-            if body.shape.checked {
-                let failed = body.ins().icmp_imm_s(IntCC::Equal, a, i64::MIN);
-                body.fail_one(failed);
+struct Translator<'a> {
+    formula: &'a TypedFormula,
+    plan: &'a CodePlan,
+    options: &'a CodeOptions,
+    constants: &'a mut Vec<u64>,
+    /// The node of each register that has been computed or loaded.
+    values: Vec<Option<usize>>,
+    nodes: Vec<VectorNode>,
+}
+
+impl Translator<'_> {
+    #[inline(never)]
+    fn push(&mut self, node: VectorNode) -> usize {
+        self.nodes.push(node);
+        self.nodes.len() - 1
+    }
+
+    fn one(&mut self, operation: V, a: usize) -> usize {
+        self.push(VectorNode::Apply(operation, [a; 3]))
+    }
+
+    fn two(&mut self, operation: V, a: usize, b: usize) -> usize {
+        self.push(VectorNode::Apply(operation, [a, b, b]))
+    }
+
+    fn with_constant(&mut self, operation: V, a: usize, bits: u64) -> usize {
+        let b = self.constant(bits);
+        self.two(operation, a, b)
+    }
+
+    fn blend(&mut self, mask: usize, yes: usize, no: usize) -> usize {
+        self.push(VectorNode::Apply(V::Blend, [mask, yes, no]))
+    }
+
+    fn not(&mut self, a: usize) -> usize {
+        self.with_constant(V::Xor, a, u64::MAX)
+    }
+
+    fn negate(&mut self, a: usize) -> usize {
+        let zero = self.constant(0);
+        self.two(V::SubInt, zero, a)
+    }
+
+    #[inline(never)]
+    fn constant(&mut self, bits: u64) -> usize {
+        let index = self.constants.iter().position(|known| *known == bits).unwrap_or_else(|| {
+            self.constants.push(bits);
+            self.constants.len() - 1
+        });
+        self.push(VectorNode::Uniform(VectorAddress::Constant(index)))
+    }
+
+    /// Fails the rows in which both values are negative.
+    fn fail_if_negative(&mut self, a: usize, b: usize) {
+        let both = self.two(V::And, a, b);
+        self.push(VectorNode::Fail(both));
+    }
+
+    /// The argument table holds the inputs, then the results, then the slots.
+    fn slot_position(&self, register: Register) -> Option<usize> {
+        Some(self.formula.inputs().len() + self.formula.results().len() + self.plan.slot_of[register as usize]?)
+    }
+
+    /// Returns the value of a register, which is loaded if this segment has not computed it.
+    fn value(&mut self, register: Register) -> usize {
+        if let Some(value) = self.values[register as usize] {
+            return value;
+        }
+        let is_boolean = self.formula.type_of(register) == RegisterType::Boolean;
+        let node = match self.formula.instructions()[register as usize].operation {
+            Operation::Constant(bits) => return self.constant(if is_boolean { bits.wrapping_neg() } else { bits }),
+            Operation::Input(index) if self.options.is_uniform(index as usize) => {
+                VectorNode::Uniform(VectorAddress::Argument(index as usize))
             }
-            if operation == UnaryOperation::AbsInt { body.ins().iabs(a) } else { body.ins().ineg(a) }
-        }
-        UnaryOperation::Not => body.ins().bxor_imm_u(a, 1),
-        _ => body.ins().bnot(a),
-    }
-}
-
-fn unary_vector(body: &mut Body<'_, '_>, operation: UnaryOperation, a: Value) -> Value {
-    use UnaryOperation as U;
-    match operation {
-        U::NegateInt => {
-            let negated = body.ins().ineg(a);
-            if body.shape.checked {
-                // Detect overflow by the sign bit: `i64::MIN` is the only int that is negative both before and after
-                // negation.
-                let failed = body.ins().band(a, negated);
-                body.fail_signs(failed);
-            }
-            negated
-        }
-        U::AbsInt => {
-            let value = body.ins().iabs(a);
-            if body.shape.checked {
-                body.fail_signs(value);
-            }
-            value
-        }
-        U::NegateFloat => body.ins().fneg(a),
-        U::AbsFloat => body.ins().fabs(a),
-        U::Floor => body.ins().floor(a),
-        U::Ceil => body.ins().ceil(a),
-        U::Round => {
-            let half = body.splat(RegisterType::Float, BELOW_HALF.to_bits());
-            let sign = body.splat(RegisterType::Float, (-0.0f64).to_bits());
-            let sign = body.ins().band(a, sign);
-            let half = body.ins().bor(half, sign);
-            let sum = body.ins().fadd(a, half);
-            body.ins().trunc(sum)
-        }
-        U::Trunc => body.ins().trunc(a),
-        U::Sqrt => body.ins().sqrt(a),
-        U::IsNan => body.ins().fcmp(FloatCC::Unordered, a, a),
-        U::IsFinite => compare_magnitude(body, FloatCC::LessThan, a, f64::INFINITY),
-        U::IsInfinite => compare_magnitude(body, FloatCC::Equal, a, f64::INFINITY),
-        U::IsNormal => {
-            let finite = compare_magnitude(body, FloatCC::LessThan, a, f64::INFINITY);
-            let large = compare_magnitude(body, FloatCC::GreaterThanOrEqual, a, f64::MIN_POSITIVE);
-            body.ins().band(finite, large)
-        }
-        // Only logical and bitwise NOT reach this arm. Conversions and math kernels are handled elsewhere, and int,
-        // date and decimal functions are never compiled.
-        _ => body.ins().bnot(a),
-    }
-}
-
-fn compare_magnitude(body: &mut Body<'_, '_>, condition: FloatCC, a: Value, bound: f64) -> Value {
-    let magnitude = body.ins().fabs(a);
-    let bound = body.splat(RegisterType::Float, bound.to_bits());
-    body.ins().fcmp(condition, magnitude, bound)
-}
-
-/// Emits a conversion from ints to floats. Operands that are loaded from memory are converted as scalars, because x86
-/// has no vector instruction for this conversion before AVX-512.
-fn int_to_float(body: &mut Body<'_, '_>, a: Register) -> LaneRows {
-    if body.is_vector(a) {
-        let a = body.vector(a);
-        return LaneRows::Vector(body.ins().fcvt_from_sint(types::F64X2, a));
-    }
-    let floats = body.pair(a).map(|a| body.ins().fcvt_from_sint(types::F64, a));
-    LaneRows::Vector(body.join(types::F64X2, floats))
-}
-
-/// Emits a conversion from floats to ints, with scalar instructions as in `int_to_float`. A value outside the int range
-/// saturates, and its row fails.
-fn float_to_int(body: &mut Body<'_, '_>, a: Register) -> LaneRows {
-    let a = body.vector(a);
-    if body.shape.checked {
-        let [low, high] = [-TWO_63, TWO_63].map(|end| body.splat(RegisterType::Float, end.to_bits()));
-        let above = body.ins().fcmp(FloatCC::GreaterThanOrEqual, a, low);
-        let below = body.ins().fcmp(FloatCC::LessThan, a, high);
-        let inside = body.ins().band(above, below);
-        let failed = body.ins().bnot(inside);
-        body.fail_signs(failed);
-    }
-    let row = |body: &mut Body<'_, '_>, row: u8| {
-        let float = body.ins().extractlane(a, row);
-        body.ins().fcvt_to_sint_sat(types::I64, float)
-    };
-    LaneRows::Pair([row(body, 0), row(body, 1)])
-}
-
-fn select(body: &mut Body<'_, '_>, condition: Register, yes: Register, no: Register) -> LaneRows {
-    if body.ty(yes) != RegisterType::Float && body.by_one(&[condition, yes, no]) {
-        let (condition, yes, no) = (body.pair(condition), body.pair(yes), body.pair(no));
-        let row = |body: &mut Body<'_, '_>, row: usize| body.ins().select(condition[row], yes[row], no[row]);
-        return LaneRows::Pair([row(body, 0), row(body, 1)]);
-    }
-    let (mask, yes, no) = (body.vector(condition), body.vector(yes), body.vector(no));
-    LaneRows::Vector(body.blend(mask, yes, no))
-}
-
-fn binary(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Register, b: Register) -> LaneRows {
-    use BinaryOperation as B;
-    let by_one = match operation {
-        B::CompareMixed(comparison) => return LaneRows::Vector(compare_mixed(body, comparison, a, b)),
-        B::MulInt
-        | B::DivInt
-        | B::RemInt
-        | B::Whole(_)
-        | B::Date(..)
-        | B::CompareDecimal(_)
-        | B::Decimal(_)
-        | B::Argument
-        | B::Call(_) => true,
-        B::ShiftLeft | B::ShiftRight => {
-            let constant = body.shape.constant(b).filter(|by| *by < 64);
-            match constant {
-                Some(by) if !body.by_one(&[a]) => return LaneRows::Vector(shift_vector(body, operation, a, by)),
-                _ => true,
-            }
-        }
-        B::AddInt
-        | B::SubInt
-        | B::CompareInt(_)
-        | B::EqualBoolean
-        | B::NotEqualBoolean
-        | B::And
-        | B::Or
-        | B::MinInt
-        | B::MaxInt
-        | B::BitAnd
-        | B::BitOr
-        | B::BitXor => body.by_one(&[a, b]),
-        B::AddFloat
-        | B::SubFloat
-        | B::MulFloat
-        | B::DivFloat
-        | B::Math(_)
-        | B::CompareFloat(_)
-        | B::MinFloat
-        | B::MaxFloat => false,
-    };
-    if by_one {
-        let divisor = body.shape.constant(b).map(|bits| bits as i64);
-        let (a, b) = (body.pair(a), body.pair(b));
-        let row = |body: &mut Body<'_, '_>, row: usize| match operation {
-            B::DivInt | B::RemInt => divide(body, operation, a[row], b[row], divisor),
-            _ => binary_one(body, operation, a[row], b[row]),
+            Operation::Input(index) => VectorNode::Column(index as usize),
+            _ => VectorNode::Column(self.slot_position(register).expect("a value of an earlier step has a slot")),
         };
-        return LaneRows::Pair([row(body, 0), row(body, 1)]);
+        let loaded = self.push(node);
+        let value = if is_boolean { self.negate(loaded) } else { loaded };
+        *self.values[register as usize].insert(value)
     }
-    let (a, b) = (body.vector(a), body.vector(b));
-    LaneRows::Vector(binary_vector(body, operation, a, b))
-}
 
-/// Emits the scalar version of an operation on ints or booleans.
-fn binary_one(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: Value) -> Value {
-    use BinaryOperation as B;
-    match operation {
-        B::AddInt | B::SubInt | B::MulInt if body.shape.checked => {
-            let (value, failed) = match operation {
-                B::AddInt => body.ins().sadd_overflow(a, b),
-                B::SubInt => body.ins().ssub_overflow(a, b),
-                _ => body.ins().smul_overflow(a, b),
-            };
-            body.fail_one(failed);
-            value
+    fn store(&mut self, position: usize, value: usize, ty: RegisterType) {
+        let value = if ty == RegisterType::Boolean { self.with_constant(V::ShiftRight, value, 63) } else { value };
+        self.push(VectorNode::Store { position, value });
+    }
+
+    fn result(&mut self, index: usize) {
+        let register = self.formula.results()[index];
+        let (mut value, ty) = (self.value(register), self.formula.type_of(register));
+        if self.options.sums {
+            self.push(VectorNode::Sum(value));
+            return;
         }
-        B::AddInt => body.ins().iadd(a, b),
-        B::SubInt => body.ins().isub(a, b),
-        B::MulInt => body.ins().imul(a, b),
-        B::CompareInt(comparison) => body.ins().icmp(int_condition(comparison), a, b),
-        B::EqualBoolean => body.ins().icmp(IntCC::Equal, a, b),
-        B::NotEqualBoolean | B::BitXor => body.ins().bxor(a, b),
-        B::MinInt => body.ins().smin(a, b),
-        B::MaxInt => body.ins().smax(a, b),
-        B::Or | B::BitOr => body.ins().bor(a, b),
-        B::ShiftLeft | B::ShiftRight => {
-            if body.shape.checked {
-                let failed = body.ins().icmp_imm_u(IntCC::UnsignedGreaterThan, b, 63);
-                body.fail_one(failed);
+        if ty == RegisterType::Float {
+            let (is_number, nan) = (self.one(V::EqualFloat, value), self.constant(canonical(f64::NAN).to_bits()));
+            value = self.blend(is_number, value, nan);
+        }
+        self.store(self.formula.inputs().len() + index, value, ty);
+    }
+
+    fn compute(&mut self, register: Register) -> usize {
+        let operation = self.formula.instructions()[register as usize].operation;
+        let (operands, count) = operation.operands();
+        let [a, b, c] = [0, 1, 2].map(|index| if index < count { self.value(operands[index]) } else { 0 });
+        match operation {
+            Operation::Input(_) | Operation::Constant(_) => self.value(register),
+            Operation::Unary(operation, _) => self.unary(operation, a),
+            Operation::Binary(operation, _, right) => self.binary(operation, a, b, constant(self.formula, right)),
+            Operation::Select(..) => self.blend(a, b, c),
+        }
+    }
+
+    fn unary(&mut self, operation: UnaryOperation, a: usize) -> usize {
+        use UnaryOperation as U;
+        match operation {
+            U::NegateInt | U::AbsInt => {
+                let negated = self.negate(a);
+                if self.options.checks == Checks::Checked {
+                    // Only `i64::MIN` is negative both before and after negation.
+                    self.fail_if_negative(a, negated);
+                }
+                if operation == U::AbsInt { self.binary(BinaryOperation::MaxInt, a, negated, None) } else { negated }
             }
-            if operation == B::ShiftLeft { body.ins().ishl(a, b) } else { body.ins().sshr(a, b) }
-        }
-        // Only logical and bitwise AND reach this arm. Divisions and float operations are handled elsewhere.
-        _ => body.ins().band(a, b),
-    }
-}
-
-/// Emits an int division or remainder. Dividing by 0, or `i64::MIN` by -1, would trap, so those rows divide by 1
-/// instead, even in code without failure checks.
-fn divide(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: Value, constant: Option<i64>) -> Value {
-    let divisor = if constant.is_some_and(|divisor| !matches!(divisor, 0 | -1)) {
-        b
-    } else {
-        let by_zero = body.ins().icmp_imm_s(IntCC::Equal, b, 0);
-        let by_minus_one = body.ins().icmp_imm_s(IntCC::Equal, b, -1);
-        let is_least = body.ins().icmp_imm_s(IntCC::Equal, a, i64::MIN);
-        let overflow = body.ins().band(by_minus_one, is_least);
-        let failed = body.ins().bor(by_zero, overflow);
-        if body.shape.checked {
-            body.fail_one(failed);
-        }
-        let one = body.ins().iconst(types::I64, 1);
-        body.ins().select(failed, one, b)
-    };
-    if operation == BinaryOperation::DivInt { body.ins().sdiv(a, divisor) } else { body.ins().srem(a, divisor) }
-}
-
-fn shift_vector(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Register, by: u64) -> Value {
-    let a = body.vector(a);
-    let by = body.ins().iconst(types::I64, by as i64);
-    if operation == BinaryOperation::ShiftLeft { body.ins().ishl(a, by) } else { body.ins().sshr(a, by) }
-}
-
-fn binary_vector(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: Value) -> Value {
-    use BinaryOperation as B;
-    match operation {
-        B::AddInt | B::SubInt => {
-            let is_sum = operation == B::AddInt;
-            let value = if is_sum { body.ins().iadd(a, b) } else { body.ins().isub(a, b) };
-            if body.shape.checked {
-                // A sum has overflowed if its sign differs from the signs of both operands. A difference has overflowed
-                // if the operands have different signs and the result's sign differs from that of `a`.
-                let changed = body.ins().bxor(a, value);
-                let other = if is_sum { body.ins().bxor(b, value) } else { body.ins().bxor(a, b) };
-                let failed = body.ins().band(changed, other);
-                body.fail_signs(failed);
+            U::Not | U::BitNot => self.not(a),
+            U::IntToFloat => self.int_to_float(a),
+            U::NegateFloat => self.with_constant(V::Xor, a, SIGN),
+            U::AbsFloat => self.with_constant(V::And, a, !SIGN),
+            U::Floor => self.one(V::Floor, a),
+            U::Ceil => self.one(V::Ceil, a),
+            U::Trunc => self.one(V::Trunc, a),
+            U::Sqrt => self.one(V::Sqrt, a),
+            U::Round => {
+                let sign = self.with_constant(V::And, a, SIGN);
+                let half = self.with_constant(V::Or, sign, BELOW_HALF.to_bits());
+                let sum = self.two(V::AddFloat, a, half);
+                self.one(V::Trunc, sum)
             }
-            value
+            U::IsNan => self.binary(BinaryOperation::CompareFloat(Comparison::NotEqual), a, a, None),
+            U::IsFinite => self.compare_magnitude(V::LessFloat, a, f64::INFINITY),
+            U::IsInfinite => self.compare_magnitude(V::EqualFloat, a, f64::INFINITY),
+            U::IsNormal => {
+                let finite = self.compare_magnitude(V::LessFloat, a, f64::INFINITY);
+                let tiny = self.compare_magnitude(V::LessFloat, a, f64::MIN_POSITIVE);
+                self.two(V::Xor, finite, tiny)
+            }
+            other => unreachable!("{other:?} is a kernel"),
         }
-        B::AddFloat => body.ins().fadd(a, b),
-        B::SubFloat => body.ins().fsub(a, b),
-        B::MulFloat => body.ins().fmul(a, b),
-        B::DivFloat => body.ins().fdiv(a, b),
-        B::CompareInt(comparison) => body.ins().icmp(int_condition(comparison), a, b),
-        B::CompareFloat(comparison) => body.ins().fcmp(float_condition(comparison), a, b),
-        B::EqualBoolean => body.ins().icmp(IntCC::Equal, a, b),
-        B::NotEqualBoolean | B::BitXor => body.ins().bxor(a, b),
-        B::Or | B::BitOr => body.ins().bor(a, b),
-        B::MinInt | B::MaxInt => {
-            let condition = if operation == B::MinInt { IntCC::SignedLessThan } else { IntCC::SignedGreaterThan };
-            let first = body.ins().icmp(condition, a, b);
-            body.blend(first, a, b)
+    }
+
+    fn compare_magnitude(&mut self, comparison: V, a: usize, bound: f64) -> usize {
+        let magnitude = self.with_constant(V::And, a, !SIGN);
+        self.with_constant(comparison, magnitude, bound.to_bits())
+    }
+
+    /// Converts ints without a conversion instruction, which AVX2 lacks. Each half of the int becomes the mantissa of a
+    /// float. Removing the offsets of these floats is exact, so only the last addition rounds.
+    fn int_to_float(&mut self, a: usize) -> usize {
+        /// 2^52, and 2^84 + 2^63, whose second term makes the upper half unsigned.
+        const OFFSETS: [u64; 2] = [0x4330_0000_0000_0000, 0x4530_0000_8000_0000];
+        let low = self.with_constant(V::And, a, u32::MAX.into());
+        let low = self.with_constant(V::Or, low, OFFSETS[0]);
+        let high = self.with_constant(V::ShiftRight, a, 32);
+        let high = self.with_constant(V::Xor, high, OFFSETS[1]);
+        let offsets = f64::from_bits(OFFSETS[0]) + f64::from_bits(OFFSETS[1]);
+        let high = self.with_constant(V::SubFloat, high, offsets.to_bits());
+        self.two(V::AddFloat, high, low)
+    }
+
+    /// `known` is the value of `b`, if that is a constant.
+    fn binary(&mut self, operation: BinaryOperation, a: usize, b: usize, known: Option<u64>) -> usize {
+        use BinaryOperation as B;
+        match (operation, known) {
+            (B::AddInt | B::SubInt, _) => self.add_ints(operation == B::AddInt, a, b),
+            (B::MulInt, _) => self.wrapping_product(a, b),
+            (B::AddFloat, _) => self.two(V::AddFloat, a, b),
+            (B::SubFloat, _) => self.two(V::SubFloat, a, b),
+            (B::MulFloat, _) => self.two(V::MulFloat, a, b),
+            // The reciprocal of a power of two is exact.
+            (B::DivFloat, Some(bits)) if f64::from_bits(bits).is_normal() && bits.trailing_zeros() >= 52 => {
+                self.with_constant(V::MulFloat, a, f64::from_bits(bits).recip().to_bits())
+            }
+            (B::DivFloat, _) => self.two(V::DivFloat, a, b),
+            (B::Math(Function2::Pow), Some(exponent)) => self.power(a, f64::from_bits(exponent)),
+            (B::CompareInt(comparison), _) => self.compare_ints(comparison, a, b),
+            (B::CompareFloat(comparison), _) => self.compare_floats(comparison, a, b),
+            (B::EqualBoolean, _) => self.two(V::EqualInt, a, b),
+            (B::NotEqualBoolean | B::BitXor, _) => self.two(V::Xor, a, b),
+            (B::And | B::BitAnd, _) => self.two(V::And, a, b),
+            (B::Or | B::BitOr, _) => self.two(V::Or, a, b),
+            (B::MinInt | B::MaxInt, _) => {
+                let is_less = self.two(V::LessInt, a, b);
+                if operation == B::MinInt { self.blend(is_less, a, b) } else { self.blend(is_less, b, a) }
+            }
+            (B::MinFloat | B::MaxFloat, _) => self.extreme_float(operation == B::MinFloat, a, b),
+            (B::ShiftLeft, _) => self.two(V::ShiftLeft, a, b),
+            (B::ShiftRight, Some(by)) => {
+                // AVX2 has no arithmetic shift of 64 bits, so the sign is extended afterwards.
+                let shifted = self.with_constant(V::ShiftRight, a, by);
+                let flipped = self.with_constant(V::Xor, shifted, SIGN >> by);
+                self.with_constant(V::SubInt, flipped, SIGN >> by)
+            }
+            (other, _) => unreachable!("{other:?} is a kernel"),
         }
-        B::MinFloat | B::MaxFloat => extreme_float(body, operation, a, b),
-        // Only logical and bitwise AND reach this arm. Operations without a vector instruction are handled elsewhere.
-        _ => body.ins().band(a, b),
     }
-}
 
-/// Emits an exact comparison of an int with a float, like [`quipu_kernel::math::order`]. The int is rounded to a float
-/// and compared. If the two floats are equal, the sign of the rounding error decides.
-fn compare_mixed(body: &mut Body<'_, '_>, comparison: Comparison, int: Register, float: Register) -> Value {
-    let ints = body.pair(int);
-    let nearest = ints.map(|int| body.ins().fcvt_from_sint(types::F64, int));
-    let lost = [0, 1].map(|row| {
-        let whole = body.ins().fcvt_to_sint_sat(types::I64, nearest[row]);
-        let lost = body.ins().isub(ints[row], whole);
-        // If the int was rounded up to 2^63, converting it back saturated to `i64::MAX`, which is 1 too small. Subtract
-        // that 1 from the rounding error.
-        let above = body.ins().f64const(TWO_63);
-        let is_cut = body.ins().fcmp(FloatCC::GreaterThanOrEqual, nearest[row], above);
-        let is_cut = body.ins().uextend(types::I64, is_cut);
-        body.ins().isub(lost, is_cut)
-    });
-    let (nearest, lost) = (body.join(types::F64X2, nearest), body.join(types::I64X2, lost));
-    let float = body.vector(float);
-    let nothing = body.splat(RegisterType::Int, 0);
-    let by_loss = body.ins().icmp(int_condition(comparison), lost, nothing);
-    let as_floats = body.ins().fcmp(float_condition(comparison), nearest, float);
-    let is_equal = body.ins().fcmp(FloatCC::Equal, nearest, float);
-    body.blend(is_equal, by_loss, as_floats)
-}
-
-/// Emits the minimum or maximum of two floats, like [`quipu_kernel::math::lower`] and `higher`. If only one operand is
-/// NaN, the result is the other. -0 counts as less than +0.
-fn extreme_float(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: Value) -> Value {
-    let is_min = operation == BinaryOperation::MinFloat;
-    let condition = if is_min { FloatCC::LessThan } else { FloatCC::GreaterThan };
-    // The comparison is false if `a` is NaN or equals `b`, so the blend then selects `b`.
-    let wins = body.ins().fcmp(condition, a, b);
-    let value = body.blend(wins, a, b);
-    let second_is_nan = body.ins().fcmp(FloatCC::Unordered, b, b);
-    let value = body.blend(second_is_nan, a, value);
-    // Equal floats have the same bits, except for -0 and +0. Combine their sign bits, so that the minimum is -0 if
-    // either operand is -0, and the maximum is -0 only if both are.
-    let equal = body.ins().fcmp(FloatCC::Equal, a, b);
-    let zero = if is_min { body.ins().bor(a, b) } else { body.ins().band(a, b) };
-    body.blend(equal, zero, value)
-}
-
-fn int_condition(comparison: Comparison) -> IntCC {
-    match comparison {
-        Comparison::Equal => IntCC::Equal,
-        Comparison::NotEqual => IntCC::NotEqual,
-        Comparison::Less => IntCC::SignedLessThan,
-        Comparison::LessEqual => IntCC::SignedLessThanOrEqual,
-        Comparison::Greater => IntCC::SignedGreaterThan,
-        Comparison::GreaterEqual => IntCC::SignedGreaterThanOrEqual,
+    fn add_ints(&mut self, is_sum: bool, a: usize, b: usize) -> usize {
+        let value = self.two(if is_sum { V::AddInt } else { V::SubInt }, a, b);
+        if self.options.checks == Checks::Checked {
+            // A sum has overflowed if its sign differs from the signs of both operands. A difference has overflowed if
+            // the operands have different signs and the result's sign differs from that of `a`.
+            let changed = self.two(V::Xor, a, value);
+            let other = self.two(V::Xor, b, if is_sum { value } else { a });
+            self.fail_if_negative(changed, other);
+        }
+        value
     }
-}
 
-fn float_condition(comparison: Comparison) -> FloatCC {
-    match comparison {
-        Comparison::Equal => FloatCC::Equal,
-        Comparison::NotEqual => FloatCC::NotEqual,
-        Comparison::Less => FloatCC::LessThan,
-        Comparison::LessEqual => FloatCC::LessThanOrEqual,
-        Comparison::Greater => FloatCC::GreaterThan,
-        Comparison::GreaterEqual => FloatCC::GreaterThanOrEqual,
+    fn wrapping_product(&mut self, a: usize, b: usize) -> usize {
+        let [first, second] = [(a, b), (b, a)].map(|(one, other)| {
+            let high = self.with_constant(V::ShiftRight, one, 32);
+            self.two(V::MulHalves, high, other)
+        });
+        let middle = self.two(V::AddInt, first, second);
+        let (high, low) = (self.with_constant(V::ShiftLeft, middle, 32), self.two(V::MulHalves, a, b));
+        self.two(V::AddInt, high, low)
+    }
+
+    /// Raises to one of the [`super::plan::PLAIN_EXPONENTS`].
+    fn power(&mut self, a: usize, exponent: f64) -> usize {
+        if exponent == 2.0 {
+            return self.one(V::MulFloat, a);
+        }
+        if exponent == -1.0 {
+            let one = self.constant(1_f64.to_bits());
+            return self.two(V::DivFloat, one, a);
+        }
+        // Unlike a square root, this power is +0 for -0, and infinity for minus infinity.
+        let unsigned_zero = self.with_constant(V::AddFloat, a, 0);
+        let root = self.one(V::Sqrt, unsigned_zero);
+        let is_least = self.with_constant(V::EqualFloat, a, f64::NEG_INFINITY.to_bits());
+        let infinity = self.constant(f64::INFINITY.to_bits());
+        self.blend(is_least, infinity, root)
+    }
+
+    fn compare_ints(&mut self, comparison: Comparison, a: usize, b: usize) -> usize {
+        use Comparison as C;
+        let mask = match comparison {
+            C::Equal | C::NotEqual => self.two(V::EqualInt, a, b),
+            C::Less | C::GreaterEqual => self.two(V::LessInt, a, b),
+            C::Greater | C::LessEqual => self.two(V::LessInt, b, a),
+        };
+        if matches!(comparison, C::NotEqual | C::GreaterEqual | C::LessEqual) { self.not(mask) } else { mask }
+    }
+
+    fn compare_floats(&mut self, comparison: Comparison, a: usize, b: usize) -> usize {
+        use Comparison as C;
+        let mask = match comparison {
+            C::Equal | C::NotEqual => self.two(V::EqualFloat, a, b),
+            C::Less => self.two(V::LessFloat, a, b),
+            C::LessEqual => self.two(V::LessEqualFloat, a, b),
+            C::Greater => self.two(V::LessFloat, b, a),
+            C::GreaterEqual => self.two(V::LessEqualFloat, b, a),
+        };
+        if comparison == C::NotEqual { self.not(mask) } else { mask }
+    }
+
+    /// Computes [`quipu_kernel::math::lower`] or `higher`. If only one operand is NaN, the result is the other.
+    fn extreme_float(&mut self, is_min: bool, a: usize, b: usize) -> usize {
+        // The comparison is false if `a` is NaN or equals `b`, so the blend then selects `b`.
+        let wins = if is_min { self.two(V::LessFloat, a, b) } else { self.two(V::LessFloat, b, a) };
+        let value = self.blend(wins, a, b);
+        let second_is_number = self.one(V::EqualFloat, b);
+        let value = self.blend(second_is_number, value, a);
+        // Equal floats have the same bits, except for -0 and +0. Combine their sign bits, so that the minimum is -0 if
+        // either operand is -0, and the maximum is -0 only if both are.
+        let equal = self.two(V::EqualFloat, a, b);
+        let zero = self.two(if is_min { V::Or } else { V::And }, a, b);
+        self.blend(equal, zero, value)
     }
 }

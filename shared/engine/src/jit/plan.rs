@@ -1,12 +1,16 @@
-//! Splits the intermediate representation into compiled segments, which are separated by calls of math kernels.
+//! Splits the intermediate representation into compiled segments, which are separated by calls of kernels.
 //!
 //! A kernel processes a whole chunk, so it cannot run inside the compiled loop. Steps are ordered by level: kernels of
 //! level 1 depend only on segment 0, kernels of level 2 depend on kernels of level 1, and so on. A value that a later
 //! step reads is stored in a slot, which is a buffer for one chunk. Operations are scheduled as late as possible, so
 //! that fewer values are stored.
 
+use super::Checks;
 use quipu_formula::typed::{BinaryOperation, Operation, Register, TypedFormula, UnaryOperation};
-use quipu_kernel::math::{Function1, Function2};
+use quipu_kernel::math::Function2;
+
+/// The exponents whose powers are defined by a single IEEE 754 operation.
+pub(super) const PLAIN_EXPONENTS: [f64; 3] = [2.0, 0.5, -1.0];
 
 /// The steps that compute a formula over a chunk.
 #[derive(Debug, Default, PartialEq)]
@@ -40,8 +44,8 @@ pub(super) struct Kernel {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Call {
-    One(Function1, Operand),
-    Two(Function2, Operand, Operand),
+    One(UnaryOperation, Operand),
+    Two(BinaryOperation, Operand, Operand),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -49,40 +53,46 @@ pub(super) enum Operand {
     Input(usize),
     Slot(usize),
     /// One value for all rows.
-    Constant(f64),
+    Constant(u64),
 }
 
 impl CodePlan {
-    /// Plans the steps of `formula`. `None` indicates a bug in this module.
-    pub(super) fn new(formula: &TypedFormula) -> Option<Self> {
-        let levels = levels(formula);
-        let schedule = schedule(formula, &levels);
+    /// Plans the steps of `formula`.
+    pub(super) fn new(formula: &TypedFormula, checks: Checks) -> Self {
+        let kernels: Vec<bool> = registers(formula).map(|register| is_kernel(formula, register, checks)).collect();
+        let schedule = schedule(formula, &kernels);
         let last = schedule.iter().copied().max().unwrap_or(0);
-        let mut planner = Planner::new(formula, &schedule);
+        let mut planner = Planner::new(formula, &kernels, &schedule);
         for level in 0..=last {
-            for register in registers(formula).filter(|register| schedule[*register as usize] == level) {
-                if let Some(call) = kernel(operation(formula, register)) {
-                    planner.kernel(register, call)?;
+            for register in registers(formula) {
+                if kernels[register as usize] && schedule[register as usize] == level {
+                    planner.kernel(register);
                 }
             }
             planner.free(time(level, true));
             planner.segment(level);
         }
-        Some(planner.plan)
+        planner.plan
     }
 }
 
-#[derive(Clone, Copy)]
-enum KernelCall {
-    One(Function1, Register),
-    Two(Function2, Register, Register),
+/// Returns the bits of `register`, if it is a constant.
+pub(super) fn constant(formula: &TypedFormula, register: Register) -> Option<u64> {
+    if let Operation::Constant(bits) = operation(formula, register) { Some(bits) } else { None }
 }
 
-fn kernel(operation: Operation) -> Option<KernelCall> {
-    match operation {
-        Operation::Unary(UnaryOperation::Math(function), a) => Some(KernelCall::One(function, a)),
-        Operation::Binary(BinaryOperation::Math(function), a, b) => Some(KernelCall::Two(function, a, b)),
-        _ => None,
+/// Returns whether the interpreter's loop computes `register`, because vector instructions cannot.
+fn is_kernel(formula: &TypedFormula, register: Register, checks: Checks) -> bool {
+    use BinaryOperation as B;
+    match operation(formula, register) {
+        Operation::Binary(B::Math(Function2::Pow), _, exponent) => {
+            !constant(formula, exponent).is_some_and(|bits| PLAIN_EXPONENTS.contains(&f64::from_bits(bits)))
+        }
+        Operation::Binary(B::ShiftLeft | B::ShiftRight, _, by) => !matches!(constant(formula, by), Some(0..64)),
+        Operation::Binary(B::MulInt, ..) => checks == Checks::Checked,
+        Operation::Unary(UnaryOperation::Math(_) | UnaryOperation::FloatToInt, _)
+        | Operation::Binary(B::Math(_) | B::DivInt | B::RemInt | B::CompareMixed(_), ..) => true,
+        _ => false,
     }
 }
 
@@ -105,24 +115,24 @@ fn is_free(operation: Operation) -> bool {
 }
 
 /// Returns the first level at which each register can be computed.
-fn levels(formula: &TypedFormula) -> Vec<usize> {
+fn levels(formula: &TypedFormula, kernels: &[bool]) -> Vec<usize> {
     let mut levels: Vec<usize> = Vec::with_capacity(formula.instructions().len());
-    for instruction in formula.instructions() {
+    for (instruction, is_kernel) in formula.instructions().iter().zip(kernels) {
         let needs = operands(instruction.operation).map(|operand| levels[operand as usize]).max().unwrap_or(0);
-        levels.push(needs + usize::from(kernel(instruction.operation).is_some()));
+        levels.push(needs + usize::from(*is_kernel));
     }
     levels
 }
 
 /// Returns the level at which each register is computed: kernels as early as possible, and everything else just before
 /// its first reader.
-fn schedule(formula: &TypedFormula, levels: &[usize]) -> Vec<usize> {
-    let mut needed_by = vec![usize::MAX; levels.len()];
-    let mut schedule = levels.to_vec();
+fn schedule(formula: &TypedFormula, kernels: &[bool]) -> Vec<usize> {
+    let mut needed_by = vec![usize::MAX; kernels.len()];
+    let mut schedule = levels(formula, kernels);
     for register in registers(formula).rev() {
         let operation = operation(formula, register);
         let index = register as usize;
-        let is_kernel = kernel(operation).is_some();
+        let is_kernel = kernels[index];
         if !is_kernel && needed_by[index] != usize::MAX {
             schedule[index] = needed_by[index];
         }
@@ -139,6 +149,7 @@ fn schedule(formula: &TypedFormula, levels: &[usize]) -> Vec<usize> {
 
 struct Planner<'a> {
     formula: &'a TypedFormula,
+    kernels: &'a [bool],
     schedule: &'a [usize],
     /// For each register, the [`time`] of the last step that reads it from its slot.
     read_until: Vec<Option<usize>>,
@@ -153,36 +164,36 @@ fn time(level: usize, is_kernel: bool) -> usize {
 }
 
 impl<'a> Planner<'a> {
-    fn new(formula: &'a TypedFormula, schedule: &'a [usize]) -> Self {
+    fn new(formula: &'a TypedFormula, kernels: &'a [bool], schedule: &'a [usize]) -> Self {
         let mut read_until = vec![None; schedule.len()];
         for register in registers(formula) {
             let reader = operation(formula, register);
-            let at = time(schedule[register as usize], kernel(reader).is_some());
+            let at = time(schedule[register as usize], kernels[register as usize]);
             for operand in operands(reader) {
                 let computed = operation(formula, operand);
                 let level = schedule[operand as usize];
-                let same_code = kernel(reader).is_none() && kernel(computed).is_none() && level == at / 2;
+                let same_code = !kernels[register as usize] && !kernels[operand as usize] && level == at / 2;
                 if !is_free(computed) && !same_code {
                     let until: &mut Option<usize> = &mut read_until[operand as usize];
                     *until = Some(until.map_or(at, |until| until.max(at)));
                 }
             }
         }
-        for result in formula.results().iter().filter(|result| kernel(operation(formula, **result)).is_some()) {
+        for result in formula.results().iter().filter(|result| kernels[**result as usize]) {
             let at = time(schedule[*result as usize], false);
             let until = &mut read_until[*result as usize];
             *until = Some(until.map_or(at, |until| until.max(at)));
         }
         let plan = CodePlan { slot_of: vec![None; schedule.len()], ..CodePlan::default() };
-        Self { formula, schedule, read_until, unused: Vec::new(), plan }
+        Self { formula, kernels, schedule, read_until, unused: Vec::new(), plan }
     }
 
-    fn source(&self, register: Register) -> Option<Operand> {
-        Some(match operation(self.formula, register) {
+    fn source(&self, register: Register) -> Operand {
+        match operation(self.formula, register) {
             Operation::Input(index) => Operand::Input(index as usize),
-            Operation::Constant(bits) => Operand::Constant(f64::from_bits(bits)),
-            _ => Operand::Slot(self.plan.slot_of[register as usize]?),
-        })
+            Operation::Constant(bits) => Operand::Constant(bits),
+            _ => Operand::Slot(self.plan.slot_of[register as usize].expect("a value of an earlier step has a slot")),
+        }
     }
 
     fn take_slot(&mut self, register: Register) -> usize {
@@ -194,21 +205,21 @@ impl<'a> Planner<'a> {
         slot
     }
 
-    fn kernel(&mut self, register: Register, wanted: KernelCall) -> Option<()> {
-        let call = match wanted {
-            KernelCall::One(function, a) => Call::One(function, self.source(a)?),
-            KernelCall::Two(function, a, b) => Call::Two(function, self.source(a)?, self.source(b)?),
+    fn kernel(&mut self, register: Register) {
+        let call = match operation(self.formula, register) {
+            Operation::Unary(operation, a) => Call::One(operation, self.source(a)),
+            Operation::Binary(operation, a, b) => Call::Two(operation, self.source(a), self.source(b)),
+            other => unreachable!("{other:?} is no kernel"),
         };
         let out = self.take_slot(register);
         self.plan.steps.push(CodeStep::Kernel(Kernel { call, out }));
-        Some(())
     }
 
     fn segment(&mut self, level: usize) {
         let mut segment = Segment::default();
         for register in registers(self.formula).filter(|register| self.schedule[*register as usize] == level) {
             let operation = operation(self.formula, register);
-            if kernel(operation).is_none() && !is_free(operation) {
+            if !self.kernels[register as usize] && !is_free(operation) {
                 segment.computed.push(register);
                 if self.read_until[register as usize].is_some() {
                     self.take_slot(register);

@@ -30,6 +30,7 @@ pub use draw::{draw_text, parse_draw};
 pub use error::SourceError;
 pub use sample::SampleSource;
 pub use sweep::SweepSource;
+pub(crate) use sweep::Walk;
 pub use swept::SweptSample;
 
 use quipu_spec::block::{Block, Column, Texts};
@@ -57,6 +58,10 @@ pub trait RowSource: Send + Sync {
     /// Fills `block` with `len` rows from `first_row` on, reusing its buffers. The rows must be within
     /// [`RowSource::rows`].
     fn fill(&self, first_row: u64, len: usize, block: &mut Block);
+    /// If the rows are those of a grid, returns it, with the number of its axes that are the first columns.
+    fn sweep(&self) -> Option<(&SweepSource, usize)> {
+        None
+    }
 }
 
 /// Resets `block` to `columns` columns without nulls or bad rows.

@@ -8,6 +8,10 @@ use multiversion::multiversion;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column};
 use quipu_spec::job::{Axis, ColumnType};
+use std::sync::{Arc, OnceLock};
+
+/// The longest axis whose points are tabulated.
+const TABLE_POINTS_MAX: u64 = 1 << 17;
 
 /// The points of a sweep.
 #[derive(Clone, Debug)]
@@ -16,11 +20,14 @@ pub struct SweepSource {
     types: Vec<ColumnType>,
     walks: Vec<Walk>,
     rows: u64,
+    /// The points of the axis that varies fastest, if each takes a division and is needed many times.
+    last_points: Option<OnceLock<Vec<f64>>>,
 }
 
+/// An axis, with its position in a grid.
 #[derive(Clone, Debug)]
-struct Walk {
-    points: Points,
+pub(crate) struct Walk {
+    points: Arc<Points>,
     /// The number of consecutive rows that share one value of this axis: the product of the later axes' lengths.
     stride: u64,
 }
@@ -34,7 +41,7 @@ impl SweepSource {
         let variables = check_names("axis", AXES_MAX, axes.iter().map(|axis| &axis.name))?;
         let mut walks = Vec::with_capacity(axes.len());
         for axis in axes {
-            let points = Points::new(&axis.name, &axis.values)?;
+            let points = Arc::new(Points::new(&axis.name, &axis.values)?);
             walks.push(Walk { points, stride: 1 });
         }
         let mut rows = 1_u64;
@@ -47,7 +54,20 @@ impl SweepSource {
             return Err(SourceError::TooMany { what: "rows", found: lengths.join(" x "), max: ROWS_MAX });
         }
         let types = walks.iter().map(|walk| walk.points.column_type()).collect();
-        Ok(Self { variables, types, walks, rows })
+        let is_tabulated = walks.iter().rfind(|walk| walk.points.len > 1).is_some_and(|Walk { points, .. }| {
+            matches!(points.kind, PointsKind::Floats { divisor, .. } if divisor != 1.0)
+                && points.len <= TABLE_POINTS_MAX.min(rows / 4)
+        });
+        Ok(Self { variables, types, walks, rows, last_points: is_tabulated.then(OnceLock::new) })
+    }
+
+    /// Returns the number of points of each axis.
+    pub(crate) fn lens(&self) -> Vec<u64> {
+        self.walks.iter().map(|walk| walk.points.len).collect()
+    }
+
+    pub(crate) fn walk(&self, axis: usize) -> Walk {
+        self.walks[axis].clone()
     }
 }
 
@@ -72,52 +92,18 @@ impl RowSource for SweepSource {
         self.walks.iter().map(text_bytes).sum()
     }
 
+    fn sweep(&self) -> Option<(&SweepSource, usize)> {
+        Some((self, self.walks.len()))
+    }
+
     fn fill(&self, first_row: u64, len: usize, block: &mut Block) {
         begin_block(block, self.walks.len(), first_row, len);
         for (walk, column) in self.walks.iter().zip(&mut block.columns) {
-            match &walk.points.kind {
-                PointsKind::Ints { start, step } => {
-                    let at = |i: u64| start.wrapping_add((i as i64).wrapping_mul(*step));
-                    walk.fill(first_row, len, ints(column), at, |i, out| {
-                        write_ints(out, at(i), *step);
-                    });
+            match &self.last_points {
+                Some(points) if walk.stride == 1 && walk.points.len > 1 => {
+                    walk.fill_list(first_row, len, floats(column), points.get_or_init(|| walk.all_floats()));
                 }
-                PointsKind::Floats { start, step, divisor, last } => {
-                    let (start, step, divisor, count) = (*start, *step, *divisor, walk.points.len);
-                    let at = |i: u64| match last {
-                        Some(last) if i + 1 == count => *last,
-                        _ => (start + i as f64 * step) / divisor,
-                    };
-                    walk.fill(first_row, len, floats(column), at, |i, out| {
-                        // Compute each index as the float `base` plus a 32-bit offset, because 32-bit ints convert to
-                        // floats quickly. The sum is exact, because indexes stay below 2^53.
-                        for (number, chunk) in out.chunks_mut(BLOCK_ROWS as usize).enumerate() {
-                            let base = (i + number as u64 * BLOCK_ROWS) as f64;
-                            write_floats(chunk, start, base, step);
-                            if divisor != 1.0 {
-                                divide(chunk, divisor);
-                            }
-                        }
-                        if let Some(last) = last
-                            && i + out.len() as u64 == count
-                            && let Some(slot) = out.last_mut()
-                        {
-                            *slot = *last;
-                        }
-                    });
-                }
-                PointsKind::List(Column::Int(list)) => walk.fill_list(first_row, len, ints(column), list),
-                PointsKind::List(Column::Float(list)) => walk.fill_list(first_row, len, floats(column), list),
-                PointsKind::List(Column::Boolean(list)) => walk.fill_list(first_row, len, booleans(column), list),
-                PointsKind::List(Column::String(list)) => {
-                    let run = |first: u64, out: &mut [u32]| {
-                        out.iter_mut().zip(first as u32..).for_each(|(out, code)| *out = code);
-                    };
-                    walk.fill(first_row, len, codes(column, list), |index| index as u32, run);
-                }
-                PointsKind::List(Column::Mixed(_) | Column::Date(_) | Column::Timestamp(_) | Column::Decimal(_)) => {
-                    unreachable!("a list has values of one type, no dates and no decimals")
-                }
+                _ => walk.fill_column(first_row, len, column),
             }
         }
     }
@@ -151,6 +137,65 @@ fn write_ints(out: &mut [i64], first: i64, step: i64) {
 }
 
 impl Walk {
+    /// Returns the same axis in a grid whose later axes have `stride` points together.
+    pub(crate) fn with_stride(&self, stride: u64) -> Self {
+        Self { stride, ..self.clone() }
+    }
+
+    fn all_floats(&self) -> Vec<f64> {
+        let mut column = Column::Float(Vec::new());
+        self.fill_column(0, self.points.len as usize, &mut column);
+        std::mem::take(floats(&mut column))
+    }
+
+    /// Makes `column` this axis's values in `len` rows from `first_row` on.
+    pub(crate) fn fill_column(&self, first_row: u64, len: usize, column: &mut Column) {
+        match &self.points.kind {
+            PointsKind::Ints { start, step } => {
+                let at = |i: u64| start.wrapping_add((i as i64).wrapping_mul(*step));
+                self.fill(first_row, len, ints(column), at, |i, out| {
+                    write_ints(out, at(i), *step);
+                });
+            }
+            PointsKind::Floats { start, step, divisor, last } => {
+                let (start, step, divisor, count) = (*start, *step, *divisor, self.points.len);
+                let at = |i: u64| match last {
+                    Some(last) if i + 1 == count => *last,
+                    _ => (start + i as f64 * step) / divisor,
+                };
+                self.fill(first_row, len, floats(column), at, |i, out| {
+                    // Compute each index as the float `base` plus a 32-bit offset, because 32-bit ints convert to
+                    // floats quickly. The sum is exact, because indexes stay below 2^53.
+                    for (number, chunk) in out.chunks_mut(BLOCK_ROWS as usize).enumerate() {
+                        let base = (i + number as u64 * BLOCK_ROWS) as f64;
+                        write_floats(chunk, start, base, step);
+                        if divisor != 1.0 {
+                            divide(chunk, divisor);
+                        }
+                    }
+                    if let Some(last) = last
+                        && i + out.len() as u64 == count
+                        && let Some(slot) = out.last_mut()
+                    {
+                        *slot = *last;
+                    }
+                });
+            }
+            PointsKind::List(Column::Int(list)) => self.fill_list(first_row, len, ints(column), list),
+            PointsKind::List(Column::Float(list)) => self.fill_list(first_row, len, floats(column), list),
+            PointsKind::List(Column::Boolean(list)) => self.fill_list(first_row, len, booleans(column), list),
+            PointsKind::List(Column::String(list)) => {
+                let run = |first: u64, out: &mut [u32]| {
+                    out.iter_mut().zip(first as u32..).for_each(|(out, code)| *out = code);
+                };
+                self.fill(first_row, len, codes(column, list), |index| index as u32, run);
+            }
+            PointsKind::List(Column::Mixed(_) | Column::Date(_) | Column::Timestamp(_) | Column::Decimal(_)) => {
+                unreachable!("a list has values of one type, no dates and no decimals")
+            }
+        }
+    }
+
     /// Writes this axis's value for each row. `at(i)` returns the axis's point i, and `run(i, out)` fills `out` with
     /// consecutive points starting at point i.
     fn fill<T: Copy + Default>(

@@ -49,6 +49,10 @@ impl RowSource for SweptSample {
         self.grid.text_bytes_max() + self.sample.text_bytes_max()
     }
 
+    fn sweep(&self) -> Option<(&SweepSource, usize)> {
+        Some((&self.grid, self.grid.variables().len() - 1))
+    }
+
     fn fill(&self, first_row: u64, len: usize, block: &mut Block) {
         self.grid.fill(first_row, len, block);
         block.columns.pop();

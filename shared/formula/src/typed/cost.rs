@@ -41,7 +41,7 @@ impl Formula {
     }
 }
 
-fn cost_of(operation: Operation) -> f64 {
+pub(super) fn cost_of(operation: Operation) -> f64 {
     use BinaryOperation as B;
     use UnaryOperation as U;
     match operation {

@@ -15,6 +15,7 @@ mod fold;
 mod join;
 mod lower;
 mod scaled;
+mod split;
 #[cfg(test)]
 mod tests;
 mod text_test;

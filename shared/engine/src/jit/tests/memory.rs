@@ -1,11 +1,9 @@
 //! Tests of JIT memory: it is never both writable and executable, it is freed, and a refused allocation is harmless.
 
 use super::{Checks, Compiled, Scratch, typed};
-use crate::jit::JitError;
 use crate::jit::code::MachineCode;
 use crate::jit::plan::CodePlan;
-use cranelift_jit::{BranchProtection, JITMemoryKind, JITMemoryProvider, SystemMemoryProvider};
-use cranelift_module::{ModuleError, ModuleResult};
+use crate::jit::{CodeOptions, JitError};
 use std::io;
 
 const TEXT: &str = "math::sin(x * y) * 2.5 + i * j";
@@ -51,44 +49,13 @@ fn dropping_compiled_code_frees_its_memory() {
     assert!(bytes < OTHER_TESTS_BYTES, "{bytes} bytes");
 }
 
-/// Refuses one kind of request, as a hardened system does.
-struct Refusing {
-    inner: SystemMemoryProvider,
-    at_allocation: bool,
-}
-
-impl JITMemoryProvider for Refusing {
-    fn allocate(&mut self, size: usize, align: u64, kind: JITMemoryKind) -> io::Result<*mut u8> {
-        if self.at_allocation {
-            return Err(io::Error::from(io::ErrorKind::PermissionDenied));
-        }
-        self.inner.allocate(size, align, kind)
-    }
-
-    #[allow(unsafe_code, reason = "the trait's method is unsafe")]
-    unsafe fn free_memory(&mut self) {
-        // SAFETY: the caller upholds the same contract.
-        unsafe { self.inner.free_memory() }
-    }
-
-    fn finalize(&mut self, _: BranchProtection) -> ModuleResult<()> {
-        let error = io::Error::from(io::ErrorKind::PermissionDenied);
-        Err(ModuleError::Allocation { err: error })
-    }
-}
-
 #[test]
 fn compilation_fails_when_executable_memory_is_denied() {
     let formula = typed(TEXT);
-    let plan = CodePlan::new(&formula).unwrap();
-    for at_allocation in [false, true] {
-        let memory = Box::new(Refusing { inner: SystemMemoryProvider::new(), at_allocation });
-        let refused = MachineCode::compile_into(memory, &formula, &plan, Checks::Checked);
-        assert!(
-            matches!(&refused, Err(JitError::Memory(reason)) if reason.contains("permission denied")),
-            "{refused:?}"
-        );
-    }
+    let options = CodeOptions { checks: Checks::Checked, uniform: Vec::new(), sums: false };
+    let plan = CodePlan::new(&formula, options.checks);
+    let refused = MachineCode::compile(&formula, &plan, &options, |_| Err(io::ErrorKind::PermissionDenied.into()));
+    assert!(matches!(&refused, Err(error @ JitError::Memory(_)) if error.to_string().contains("permission denied")));
 }
 
 #[test]

@@ -30,7 +30,7 @@ const COLUMNS: [(&str, ColumnType); 12] = [
 ];
 
 /// Row counts around the boundaries of vectors, passes and chunks.
-const ROW_COUNTS: [usize; 9] = [0, 1, 2, 3, 7, 1023, 1024, 1025, 4096];
+const ROW_COUNTS: [usize; 11] = [0, 1, 2, 3, 7, 17, 48, 1023, 1024, 1025, 4096];
 
 fn limits() -> FormulaLimits {
     FormulaLimits::CEILING

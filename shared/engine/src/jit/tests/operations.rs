@@ -1,9 +1,9 @@
-//! Tests each operation alone, as vector and as scalar code, at every row count.
+//! Tests each operation alone, and beside a kernel, at every row count.
 
 use super::generator::Generator;
 use super::{ROW_COUNTS, both, compare, compare_all, typed};
 
-const FLOAT_FORMULAS: [&str; 36] = [
+const FLOAT_FORMULAS: [&str; 41] = [
     "x",
     "-x",
     "math::abs(x)",
@@ -22,6 +22,11 @@ const FLOAT_FORMULAS: [&str; 36] = [
     "x % y",
     "x ^ y",
     "x ^ 2.0",
+    "x ^ 0.5",
+    "x ^ -1.0",
+    "x / 4.0",
+    "x / -0.125",
+    "x / 2.0 ^ 1023",
     "2.0 ^ x",
     "x == y",
     "x != y",
@@ -131,11 +136,11 @@ fn vector_code_matches_the_reference_semantics() {
 }
 
 #[test]
-fn scalar_code_matches_the_reference_semantics() {
+fn code_beside_an_int_kernel_matches_the_reference_semantics() {
     let mut generator = Generator(2);
     for text in INT_FORMULAS.iter().chain(&BOOLEAN_FORMULAS) {
         let ty = typed(text).result_type().name();
-        // An int product has no vector instruction, so it forces scalar code. Small factors keep it from failing.
+        // A checked int product is a kernel. Small factors keep it from failing.
         let beside = format!("a = bitand(k, 255) * bitand(k, 15); {text}");
         compare_all(&beside, &mut generator);
         let text = match ty {

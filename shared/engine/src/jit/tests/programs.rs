@@ -2,7 +2,8 @@
 
 use super::generator::Generator;
 use super::{Checks, Compiled, Scratch, both, compare, expected, limits, typed};
-use crate::jit::{COMPILED_WORK_MAX, JitError};
+use crate::SUM_LANES;
+use crate::jit::{COMPILED_WORK_MAX, CodeOptions, JitError};
 use quipu_formula::Formula;
 use quipu_formula::typed::RegisterType;
 
@@ -72,6 +73,31 @@ fn formula_with_many_live_kernel_results_is_computed_correctly() {
     let code = both(&text, &formula);
     for rows in [1, 100, 4096] {
         compare("many", &formula, &code, &mut Generator(9), rows);
+    }
+}
+
+#[test]
+fn values_beyond_the_registers_are_spilled_and_restored() {
+    let terms: Vec<String> = (0..70).map(|n| format!("(x * {n}.5 + y)")).collect();
+    let text = format!("({}) / ({}) + (i + j)", terms.join(" + "), terms.join(" - "));
+    super::compare_all(&text, &mut Generator(3));
+}
+
+#[test]
+fn fused_sum_adds_each_row_to_its_lane_in_order() {
+    for text in ["x / y", "sin(x * y) * y + x", "((x * y + 0.3) * y + 0.7) * y", "x + y * 0.0"] {
+        let formula = typed(text);
+        let options = CodeOptions { checks: Checks::Checked, uniform: vec![true], sums: true };
+        let code = Compiled::with_options(&formula, options).unwrap();
+        for rows in super::ROW_COUNTS {
+            let x = 0.37_f64.to_bits();
+            let inputs = [vec![x; rows], (0..rows).map(|row| (row as f64 + 0.1).sqrt().to_bits()).collect()];
+            let [mut lanes, mut wanted] = [std::array::from_fn(|lane| lane as f64 / 7.0); 2];
+            assert!(!code.sum(&mut Scratch::default(), &[&[x], &inputs[1]], rows, &mut lanes));
+            (0..rows)
+                .for_each(|row| wanted[row % SUM_LANES] += f64::from_bits(expected(&formula, &inputs, row).unwrap()));
+            assert_eq!(lanes, wanted, "{text} over {rows} rows");
+        }
     }
 }
 

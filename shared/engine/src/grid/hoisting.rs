@@ -1,0 +1,160 @@
+//! Chooses the terms of a formula that are computed over a subgrid, instead of for every row.
+
+use super::projection::{AxisSet, Projection};
+use quipu_formula::typed::{BinaryOperation, Operation, Register, TypedFormula};
+
+/// The rows of a subgrid that are computed at once.
+pub(super) const PAGE_ROWS: u64 = 1024;
+/// A term whose stretches have this many rows is read in place. Other terms are first copied, with a value for each row.
+pub(super) const STRETCH_ROWS_MIN: u64 = 256;
+/// Stands for the inputs that are no axes.
+pub(super) const OTHER_INPUTS: AxisSet = 1 << (AxisSet::BITS - 1);
+
+/// Estimated nanoseconds to generate a point of an axis, to read and to write a cached value, and to start copying a
+/// stretch and a series of stretches.
+const AXIS_NS: f64 = 0.5;
+const READ_NS: f64 = 0.2;
+const WRITE_NS: f64 = 0.5;
+const STRETCH_NS: f64 = 2.0;
+const SERIES_NS: f64 = 20.0;
+
+/// Terms that are computed together over one subgrid.
+#[derive(Debug)]
+pub(super) struct TermGroup {
+    axes: AxisSet,
+    pub projection: Projection,
+    /// The size of each term's cache.
+    pub pages: u64,
+    /// How many rows of the grid read each computed value.
+    reads: u64,
+    pub registers: Vec<Register>,
+}
+
+impl TermGroup {
+    /// Plans a group with the largest useful cache that leaves room for other terms in `bytes`.
+    fn new(lens: &[u64], axes: AxisSet, bytes: u64) -> Self {
+        let projection = Projection::new(lens, axes);
+        let mut sizes = projection.cache_sizes().into_iter();
+        let (mut rows, mut reads) = sizes.next().unwrap_or_default();
+        while reads < STRETCH_ROWS_MIN
+            && let Some(larger) = sizes.next().filter(|(rows, _)| *rows <= bytes / 4 / size_of::<u64>() as u64)
+        {
+            (rows, reads) = larger;
+        }
+        // The cached rows need not begin at the start of a page.
+        let pages = (rows.div_ceil(PAGE_ROWS) + 1).min(projection.rows().div_ceil(PAGE_ROWS));
+        Self { axes, projection, pages, reads, registers: Vec::new() }
+    }
+
+    /// Returns the memory of one term: its cache, and a page for its copy.
+    fn term_bytes(&self) -> u64 {
+        (self.pages + 1) * PAGE_ROWS * size_of::<u64>() as u64
+    }
+
+    /// Returns the nanoseconds per row of the grid that remain of a term that costs `term_ns`.
+    fn cost_ns(&self, term_ns: f64) -> f64 {
+        let read_ns = match self.projection.stretch() {
+            STRETCH_ROWS_MIN.. if self.projection.is_uniform() => 0.0,
+            STRETCH_ROWS_MIN.. => READ_NS,
+            rows => WRITE_NS + STRETCH_NS / rows as f64 + SERIES_NS / self.projection.series() as f64,
+        };
+        read_ns + (term_ns + WRITE_NS) / self.reads as f64
+    }
+}
+
+/// How a formula is divided.
+#[derive(Debug, Default)]
+pub(super) struct HoistedTerms {
+    pub groups: Vec<TermGroup>,
+    /// Operations that no result needs, but that can fail.
+    pub checked: Vec<Register>,
+}
+
+impl HoistedTerms {
+    /// Chooses the largest terms that are worth caching, and deducts their memory from `bytes`. `inputs` has the axes
+    /// that each input of `formula` depends on.
+    pub(super) fn choose(formula: &TypedFormula, inputs: &[AxisSet], lens: &[u64], bytes: &mut u64) -> Self {
+        let (facts, inner) = (axes_and_costs(formula, inputs), inner_axes(lens));
+        let mut terms = Self::default();
+        // Whether the remaining formula reads a register, and whether a hoisted term does.
+        let (mut is_read, mut is_in_term) = (vec![false; facts.len()], vec![false; facts.len()]);
+        formula.results().iter().for_each(|result| is_read[*result as usize] = true);
+        for (index, instruction) in formula.instructions().iter().enumerate().rev() {
+            let (operation, (axes, cost_ns)) = (instruction.operation, facts[index]);
+            if operation.can_fail() && !is_read[index] && !is_in_term[index] {
+                terms.checked.push(index as Register);
+                is_read[index] = true;
+            }
+            let is_term =
+                !matches!(operation, Operation::Constant(_) | Operation::Binary(BinaryOperation::Argument, ..));
+            // A term of short inner axes can be read in place if it is computed over all inner axes.
+            let subgrids = [axes, if axes & inner == 0 { axes } else { axes | inner }];
+            let is_hoisted = is_read[index]
+                && is_term
+                && axes & OTHER_INPUTS == 0
+                && terms.hoist(index as Register, cost_ns, subgrids, lens, bytes);
+            for operand in operands(operation) {
+                is_read[operand] |= is_read[index] && !is_hoisted;
+                is_in_term[operand] |= is_in_term[index] || is_hoisted;
+            }
+        }
+        terms.groups.retain(|group| !group.registers.is_empty());
+        terms
+    }
+
+    /// Adds a term to the group of the cheaper subgrid. Returns false if computing it for each row is cheaper still.
+    fn hoist(&mut self, term: Register, cost_ns: f64, subgrids: [AxisSet; 2], lens: &[u64], bytes: &mut u64) -> bool {
+        let (mut best, mut least_ns) = (None, cost_ns);
+        for axes in subgrids {
+            let index = self.groups.iter().position(|group| group.axes == axes).unwrap_or_else(|| {
+                self.groups.push(TermGroup::new(lens, axes, *bytes));
+                self.groups.len() - 1
+            });
+            let group = &self.groups[index];
+            if group.term_bytes() <= *bytes && group.cost_ns(cost_ns) < least_ns {
+                (best, least_ns) = (Some(index), group.cost_ns(cost_ns));
+            }
+        }
+        let Some(index) = best else { return false };
+        *bytes -= self.groups[index].term_bytes();
+        self.groups[index].registers.push(term);
+        true
+    }
+}
+
+fn operands(operation: Operation) -> impl Iterator<Item = usize> {
+    let (operands, count) = operation.operands();
+    operands.into_iter().take(count).map(|operand| operand as usize)
+}
+
+/// Returns for each register the axes that it depends on, and the time per row that hoisting it saves: that of its own
+/// operation, and of those that only it needs.
+fn axes_and_costs(formula: &TypedFormula, inputs: &[AxisSet]) -> Vec<(AxisSet, f64)> {
+    let mut readers = vec![0_u32; formula.instructions().len()];
+    formula.instructions().iter().flat_map(|own| operands(own.operation)).for_each(|operand| readers[operand] += 1);
+    let mut facts: Vec<(AxisSet, f64)> = Vec::with_capacity(readers.len());
+    for (register, instruction) in (0..).zip(formula.instructions()) {
+        let (mut axes, mut cost_ns) = match instruction.operation {
+            Operation::Input(input) => (inputs[input as usize], AXIS_NS),
+            _ => (0, formula.own_cost_ns(register)),
+        };
+        for operand in operands(instruction.operation) {
+            axes |= facts[operand].0;
+            cost_ns += if readers[operand] == 1 { facts[operand].1 } else { 0.0 };
+        }
+        facts.push((axes, cost_ns));
+    }
+    facts
+}
+
+/// Returns the last axes, as many as give a long stretch.
+fn inner_axes(lens: &[u64]) -> AxisSet {
+    let (mut axes, mut rows) = (0, 1);
+    for (axis, len) in lens.iter().enumerate().rev() {
+        if rows < STRETCH_ROWS_MIN && *len > 1 {
+            axes |= 1 << axis;
+            rows *= len;
+        }
+    }
+    axes
+}

@@ -1,0 +1,242 @@
+//! Evaluates a formula over consecutive rows of a grid, reading its hoisted terms from their caches.
+
+use super::cache::TermCache;
+use super::hoisting::{HoistedTerms, OTHER_INPUTS, PAGE_ROWS};
+use crate::SUM_LANES;
+use crate::interpreter::Registers;
+#[cfg(feature = "jit")]
+use crate::jit::{Checks, CodeOptions, Compiled, Scratch};
+use crate::lanes::RowChecks;
+use crate::source::Walk;
+use crate::wide::{BlockInputs, Interpreted, ResultSlots};
+use quipu_formula::typed::{Operation, Register, TypedFormula};
+use quipu_spec::block::Column;
+use smallvec::SmallVec;
+use std::ops::Range;
+
+/// Terms are hoisted out of hoisted terms to this depth. Each level may duplicate common subexpressions.
+pub(super) const LEVELS: u32 = 3;
+
+/// What an input of a formula is in a grid.
+#[derive(Clone)]
+pub(super) enum GridInput {
+    /// The points of the axis with this index.
+    Axis(usize, Walk),
+    /// The null flags of an axis, which are false.
+    NoNulls,
+    /// Anything else, which only a block can supply.
+    Other,
+}
+
+/// Where the formula that remains after hoisting reads an input.
+enum RestInput {
+    Term {
+        group: usize,
+        term: usize,
+    },
+    /// An input of the whole formula, with a buffer in which it is generated if no block supplies it.
+    Own(usize, GridInput, Column),
+}
+
+/// Where results go.
+pub(super) enum GridSink<'a, 'b> {
+    Columns(&'a mut [&'b mut [u64]]),
+    /// The only result of the i-th row is added to lane `i % SUM_LANES`. This needs the JIT.
+    #[cfg_attr(not(feature = "jit"), allow(dead_code))]
+    Sum(&'a mut [f64; SUM_LANES]),
+}
+
+/// The buffers of an engine's tiers.
+pub(super) struct TierBuffers<'a> {
+    pub registers: &'a mut Registers,
+    /// `None` if formulas are to be interpreted.
+    #[cfg(feature = "jit")]
+    pub scratch: Option<&'a mut Scratch>,
+}
+
+pub(super) struct GridProgram {
+    /// The formula that remains for each row.
+    pub rest: TypedFormula,
+    inputs: Vec<RestInput>,
+    groups: Vec<(TermCache, GridProgram)>,
+    interpreter: Interpreted,
+    /// The code of `rest` that writes columns, and the code that sums.
+    #[cfg(feature = "jit")]
+    compiled: [std::sync::OnceLock<Option<Compiled>>; 2],
+}
+
+impl GridProgram {
+    /// Divides `formula`, and deducts the memory of its caches from `bytes`. Returns `None` if a part needs too many
+    /// registers.
+    pub(super) fn new(
+        formula: &TypedFormula,
+        inputs: &[GridInput],
+        lens: &[u64],
+        levels: u32,
+        bytes: &mut u64,
+    ) -> Option<Self> {
+        let axes = |input: &GridInput| match input {
+            GridInput::Axis(axis, _) => u128::from(lens[*axis] > 1) << axis,
+            GridInput::NoNulls => 0,
+            GridInput::Other => OTHER_INPUTS,
+        };
+        let axes: Vec<_> = inputs.iter().map(|input| if levels > 0 { axes(input) } else { OTHER_INPUTS }).collect();
+        let HoistedTerms { groups: terms, checked } = HoistedTerms::choose(formula, &axes, lens, bytes);
+        let own_input = |register: usize| match formula.instructions()[register].operation {
+            Operation::Input(input) => input as usize,
+            other => unreachable!("{other:?} is computed"),
+        };
+        let hoisted: Vec<Register> = terms.iter().flat_map(|group| &group.registers).copied().collect();
+        let rest = formula.part(formula.results(), &checked, &hoisted);
+        let mut rest_inputs = Vec::new();
+        for register in rest.inputs().iter().map(|input| input.column) {
+            let term = terms.iter().enumerate().find_map(|(group, own)| {
+                Some(RestInput::Term { group, term: own.registers.iter().position(|own| *own as usize == register)? })
+            });
+            rest_inputs.push(term.unwrap_or_else(|| {
+                let mut input = inputs[own_input(register)].clone();
+                if let GridInput::Axis(axis, walk) = &mut input {
+                    *walk = walk.with_stride(lens[*axis + 1..].iter().product());
+                }
+                *bytes = bytes.saturating_sub(PAGE_ROWS * size_of::<u64>() as u64);
+                RestInput::Own(own_input(register), input, crate::no_column())
+            }));
+        }
+        let mut groups = Vec::new();
+        for group in terms {
+            let part = formula.part(&group.registers, &[], &[]);
+            let inputs: Vec<_> = part.inputs().iter().map(|input| inputs[own_input(input.column)].clone()).collect();
+            let levels = if group.projection.rows() > PAGE_ROWS { levels.saturating_sub(1) } else { 0 };
+            let program = Self::new(&part, &inputs, &group.projection.lens, levels, bytes)?;
+            groups.push((TermCache::new(group), program));
+        }
+        Some(Self {
+            interpreter: Interpreted::new(&rest)?,
+            rest,
+            inputs: rest_inputs,
+            groups,
+            #[cfg(feature = "jit")]
+            compiled: Default::default(),
+        })
+    }
+
+    /// Evaluates `rows`. `supplied` has the formula's inputs for those rows, if a block holds them.
+    ///
+    /// Returns `None` if an input or the JIT is missing, or if a row fails. That may be another row of the grid.
+    pub(super) fn run(
+        &mut self,
+        rows: Range<u64>,
+        supplied: Option<&[&[u64]]>,
+        mut sink: GridSink<'_, '_>,
+        buffers: &mut TierBuffers<'_>,
+    ) -> Option<()> {
+        let is_compiled = self.compile(matches!(sink, GridSink::Sum(_)), buffers);
+        let (mut done, all) = (0, (rows.end - rows.start) as usize);
+        while done < all {
+            let len = self.prepare(rows.start + done as u64, all - done, is_compiled, supplied.is_some(), buffers)?;
+            let mut inputs = SmallVec::<[&[u64]; 16]>::new();
+            for input in &self.inputs {
+                inputs.push(match (input, supplied) {
+                    (RestInput::Term { group, term }, _) => self.groups[*group].0.values(*term),
+                    (RestInput::Own(input, ..), Some(supplied)) => &supplied[*input][done..],
+                    (RestInput::Own(.., Column::Float(floats)), _) => bytemuck::cast_slice(floats),
+                    (RestInput::Own(.., Column::Int(ints)), _) => bytemuck::cast_slice(ints),
+                    (RestInput::Own(..), _) => return None,
+                });
+            }
+            self.run_rest(&inputs, done..done + len, &mut sink, buffers)?;
+            done += len;
+        }
+        Some(())
+    }
+
+    /// Makes the inputs of `rest` available from `row` on, and returns for how many of the `wanted` rows.
+    fn prepare(
+        &mut self,
+        row: u64,
+        wanted: usize,
+        is_compiled: bool,
+        is_supplied: bool,
+        buffers: &mut TierBuffers<'_>,
+    ) -> Option<usize> {
+        // Only compiled code reads uniform inputs.
+        let is_copied = |cache: &TermCache| !cache.has_long_stretches() || (cache.is_uniform() && !is_compiled);
+        let generates = !is_supplied && self.inputs.iter().any(|input| matches!(input, RestInput::Own(..)));
+        let has_buffers = generates || self.groups.iter().any(|(cache, _)| is_copied(cache));
+        let mut len = if has_buffers { wanted.min(PAGE_ROWS as usize) } else { wanted };
+        for (cache, terms) in self.groups.iter_mut().filter(|(cache, _)| !is_copied(cache)) {
+            len = cache.seek(row, len, &mut |rows, outs| terms.run(rows, None, GridSink::Columns(outs), buffers))?;
+        }
+        for (cache, terms) in self.groups.iter_mut().filter(|(cache, _)| is_copied(cache)) {
+            cache.copy(row, len, &mut |rows, outs| terms.run(rows, None, GridSink::Columns(outs), buffers))?;
+        }
+        if generates {
+            for input in &mut self.inputs {
+                match input {
+                    RestInput::Term { .. } => {}
+                    RestInput::Own(_, GridInput::Axis(_, walk), column) => walk.fill_column(row, len, column),
+                    RestInput::Own(_, GridInput::NoNulls, column) => *column = Column::Int(vec![0; len]),
+                    RestInput::Own(_, GridInput::Other, _) => return None,
+                }
+            }
+        }
+        Some(len)
+    }
+
+    #[cfg(not(feature = "jit"))]
+    fn compile(&self, _sums: bool, _buffers: &TierBuffers<'_>) -> bool {
+        false
+    }
+
+    /// Returns whether `rest` runs as machine code.
+    #[cfg(feature = "jit")]
+    fn compile(&self, sums: bool, buffers: &TierBuffers<'_>) -> bool {
+        let is_uniform = |input: &RestInput| {
+            let RestInput::Term { group, .. } = *input else { return false };
+            self.groups[group].0.has_long_stretches() && self.groups[group].0.is_uniform()
+        };
+        let compile = || {
+            let uniform = self.inputs.iter().map(is_uniform).collect();
+            Compiled::with_options(&self.rest, CodeOptions { checks: Checks::Checked, uniform, sums }).ok()
+        };
+        buffers.scratch.is_some() && self.compiled[usize::from(sums)].get_or_init(compile).is_some()
+    }
+
+    /// Computes the rows `range` of `sink`.
+    fn run_rest(
+        &self,
+        inputs: &[&[u64]],
+        range: Range<usize>,
+        sink: &mut GridSink<'_, '_>,
+        buffers: &mut TierBuffers<'_>,
+    ) -> Option<()> {
+        let mut outs: SmallVec<[&mut [u64]; 16]> = match sink {
+            GridSink::Columns(outs) => outs.iter_mut().map(|out| &mut out[range.clone()]).collect(),
+            #[cfg(feature = "jit")]
+            GridSink::Sum(lanes) => {
+                let (code, scratch) = (self.compiled[1].get()?.as_ref()?, buffers.scratch.as_mut()?);
+                let mut own = rotated(lanes, range.start % SUM_LANES);
+                let failed = code.sum(scratch, inputs, range.len(), &mut own);
+                **lanes = rotated(&own, SUM_LANES - range.start % SUM_LANES);
+                return (!failed).then_some(());
+            }
+            #[cfg(not(feature = "jit"))]
+            GridSink::Sum(_) => return None,
+        };
+        #[cfg(feature = "jit")]
+        if let (Some(Some(code)), Some(scratch)) = (self.compiled[0].get(), &mut buffers.scratch) {
+            return (!code.run(scratch, inputs, &mut outs)).then_some(());
+        }
+        let inputs = BlockInputs { bits: inputs.to_vec(), decimals: Vec::new(), texts: Vec::new() };
+        let checks = if self.rest.defers() { RowChecks::Mark(&mut vec![0; range.len()]) } else { RowChecks::Any };
+        (!self.interpreter.run(buffers.registers, &inputs, ResultSlots::Bits(&mut outs), checks)).then_some(())
+    }
+}
+
+/// Returns the lanes in the order that begins with lane `first`.
+#[cfg(feature = "jit")]
+fn rotated(lanes: &[f64; SUM_LANES], first: usize) -> [f64; SUM_LANES] {
+    let mut rotated = [0.0; SUM_LANES];
+    rotated.copy_from_slice(&[*lanes; 2].as_flattened()[first..][..SUM_LANES]);
+    rotated
+}

@@ -1,0 +1,87 @@
+//! Maps the rows of a grid to those of a subgrid, which has only some of its axes.
+
+/// A set of axes, with one bit for each.
+pub(super) type AxisSet = u128;
+
+/// Adjacent axes of the subgrid, which vary like a single one.
+#[derive(Clone, Copy, Debug)]
+struct AxisSpan {
+    len: u64,
+    /// The rows between two of the span's points, in the grid and in the subgrid.
+    stride: u64,
+    sub_stride: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Projection {
+    /// The spans, from the one that varies fastest. There is at least one.
+    spans: Vec<AxisSpan>,
+    grid_rows: u64,
+    /// The length of each axis in the subgrid, which is 1 for those that it lacks.
+    pub lens: Vec<u64>,
+}
+
+impl Projection {
+    /// Projects a grid whose axes have the lengths `lens` onto `axes`.
+    pub(super) fn new(lens: &[u64], axes: AxisSet) -> Self {
+        let (mut spans, mut own_lens) = (Vec::<AxisSpan>::new(), vec![1; lens.len()]);
+        let (mut stride, mut sub_stride) = (1, 1);
+        for (axis, &len) in lens.iter().enumerate().rev() {
+            if axes >> axis & 1 == 1 {
+                match spans.last_mut() {
+                    Some(span) if span.stride * span.len == stride => span.len *= len,
+                    _ => spans.push(AxisSpan { len, stride, sub_stride }),
+                }
+                own_lens[axis] = len;
+                sub_stride *= len;
+            }
+            stride *= len;
+        }
+        if spans.is_empty() {
+            spans.push(AxisSpan { len: 1, stride, sub_stride });
+        }
+        Self { spans, grid_rows: stride, lens: own_lens }
+    }
+
+    /// Returns the number of rows of the subgrid.
+    pub(super) fn rows(&self) -> u64 {
+        self.lens.iter().product()
+    }
+
+    /// Returns the subgrid's row for a row of the grid.
+    pub(super) fn index(&self, row: u64) -> u64 {
+        self.spans.iter().map(|span| row / span.stride % span.len * span.sub_stride).sum()
+    }
+
+    /// Returns whether all rows of a stretch map to the same row. Otherwise they map to consecutive rows.
+    pub(super) fn is_uniform(&self) -> bool {
+        self.spans[0].stride > 1
+    }
+
+    /// Returns the length of the stretches into which the grid's rows divide.
+    pub(super) fn stretch(&self) -> u64 {
+        if self.is_uniform() { self.spans[0].stride } else { self.spans[0].len }
+    }
+
+    /// Returns the rows in a series of stretches. Within a series, uniform stretches map to consecutive rows, and other
+    /// stretches repeat.
+    pub(super) fn series(&self) -> u64 {
+        if self.is_uniform() { self.spans[0].stride * self.spans[0].len } else { self.stride_after(0) }
+    }
+
+    fn stride_after(&self, span: usize) -> u64 {
+        self.spans.get(span + 1).map_or(self.grid_rows, |next| next.stride)
+    }
+
+    /// Returns, in ascending order, numbers of subgrid rows that a cache could hold, each with how often a cached row
+    /// is then read.
+    pub(super) fn cache_sizes(&self) -> Vec<(u64, u64)> {
+        let mut sizes = vec![(1, self.spans[0].stride)];
+        for (index, span) in self.spans.iter().enumerate() {
+            let rows = span.sub_stride * span.len;
+            sizes.push((rows, self.stride_after(index) / rows));
+        }
+        sizes.dedup_by_key(|(_, reads)| *reads);
+        sizes
+    }
+}
