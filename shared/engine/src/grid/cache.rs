@@ -1,8 +1,12 @@
 //! Caches the values of hoisted terms, and presents them for consecutive rows of the grid.
 
-use super::hoisting::{PAGE_ROWS, STRETCH_ROWS_MIN, TermGroup};
+use super::hoisting::{PAGE_ROWS, TermGroup};
 use super::projection::Projection;
+use multiversion::multiversion;
 use std::ops::Range;
+
+/// Copies are filled in steps of this many rows, and have room for one step too many.
+const FILL_ROWS: usize = 16;
 
 /// Computes all terms for rows of the subgrid. Returns `None` if one of those rows fails.
 pub(super) type ComputeTerms<'a> = dyn FnMut(Range<u64>, &mut [&mut [u64]]) -> Option<()> + 'a;
@@ -28,9 +32,9 @@ impl TermCache {
         Self { projection, pages: vec![None; pages as usize], tables, copies, start: None }
     }
 
-    /// Returns whether [`Self::seek`] gives enough rows at once.
-    pub(super) fn has_long_stretches(&self) -> bool {
-        self.projection.stretch() >= STRETCH_ROWS_MIN
+    /// Returns the most rows that [`Self::seek`] gives at once.
+    pub(super) fn stretch(&self) -> u64 {
+        self.projection.stretch()
     }
 
     /// Returns whether [`Self::seek`] gives one value for all rows.
@@ -51,34 +55,51 @@ impl TermCache {
         Some(if self.is_uniform() { rows } else { cached.len() })
     }
 
+    /// Like [`Self::seek`], for several stretches. The values are then one for each uniform stretch, or otherwise those
+    /// of one whole stretch.
+    pub(super) fn seek_series(&mut self, row: u64, wanted: usize, compute: &mut ComputeTerms<'_>) -> Option<usize> {
+        let (rows, stretch) = (rows_until(self.projection.series(), row, wanted), self.stretch() as usize);
+        let offset = (row % self.stretch()) as usize;
+        let values = if self.is_uniform() { (offset + rows).div_ceil(stretch) } else { stretch };
+        let cached = self.fetch(row - offset as u64, values, compute)?;
+        self.start = Some(cached.start);
+        if self.is_uniform() {
+            return Some(rows.min(cached.len() * stretch - offset));
+        }
+        if cached.len() < stretch {
+            self.copy(row - offset as u64, stretch, compute)?;
+        }
+        Some(rows)
+    }
+
     /// Makes `first` the current row, with a copy that has a value for each of `rows` rows.
     pub(super) fn copy(&mut self, first: u64, rows: usize, compute: &mut ComputeTerms<'_>) -> Option<()> {
         self.start = None;
-        self.copies.iter_mut().for_each(Vec::clear);
-        let (stretch, series) = (self.projection.stretch(), self.projection.series());
-        while let done = self.copies[0].len()
-            && done < rows
-        {
+        self.copies.iter_mut().for_each(|copy| copy.resize(copy.len().max(rows + FILL_ROWS), 0));
+        let (stretch, series, mut done) = (self.stretch(), self.projection.series(), 0);
+        while done < rows {
             let row = first + done as u64;
             let (in_stretch, in_series) = (rows_until(stretch, row, rows - done), rows_until(series, row, rows - done));
             // The length of the whole stretches that were just copied in this series.
             let repeated = ((row % series).min(done as u64) / stretch * stretch) as usize;
-            if self.is_uniform() {
-                let cached = self.fetch(row, 1 + (in_series - in_stretch).div_ceil(stretch as usize), compute)?;
+            done += if self.is_uniform() {
+                let stretch = stretch.min(rows as u64) as usize;
+                let cached = self.fetch(row, 1 + (in_series - in_stretch).div_ceil(stretch), compute)?;
                 for (copy, table) in self.copies.iter_mut().zip(&self.tables) {
-                    for (value, end) in
-                        table[cached.clone()].iter().zip((done + in_stretch..).step_by(stretch as usize))
-                    {
-                        copy.resize(end.min(rows), *value);
-                    }
+                    repeat_each(&table[cached.clone()], in_stretch, stretch, &mut copy[done..rows + FILL_ROWS]);
                 }
+                in_stretch + (cached.len() - 1) * stretch
             } else if repeated > 0 {
-                let from = done - repeated;
-                self.copies.iter_mut().for_each(|copy| copy.extend_from_within(from..from + repeated.min(in_series)));
+                let (from, len) = (done - repeated, repeated.min(in_series));
+                self.copies.iter_mut().for_each(|copy| copy.copy_within(from..from + len, done));
+                len
             } else {
                 let cached = self.fetch(row, in_stretch, compute)?;
-                self.copies.iter_mut().zip(&self.tables).for_each(|(copy, table)| copy.extend(&table[cached.clone()]));
-            }
+                for (copy, table) in self.copies.iter_mut().zip(&self.tables) {
+                    copy[done..][..cached.len()].copy_from_slice(&table[cached.clone()]);
+                }
+                cached.len()
+            };
         }
         Some(())
     }
@@ -98,6 +119,18 @@ impl TermCache {
             self.pages[position] = Some(page);
         }
         Some(start..end)
+    }
+}
+
+/// Writes the first value `first` times, and each later one `times` times, as far as whole steps fit in `out`.
+#[multiversion(targets("x86_64+avx2"))]
+fn repeat_each(values: &[u64], first: usize, times: usize, out: &mut [u64]) {
+    let (mut start, mut len) = (0, first);
+    for value in values {
+        for step in out[start..].as_chunks_mut().0.iter_mut().take(len.div_ceil(FILL_ROWS)) {
+            *step = [*value; FILL_ROWS];
+        }
+        (start, len) = (start + len, times);
     }
 }
 

@@ -5,8 +5,10 @@ use quipu_formula::typed::{BinaryOperation, Operation, Register, TypedFormula};
 
 /// The rows of a subgrid that are computed at once.
 pub(super) const PAGE_ROWS: u64 = 1024;
-/// A term whose stretches have this many rows is read in place. Other terms are first copied, with a value for each row.
-pub(super) const STRETCH_ROWS_MIN: u64 = 256;
+/// A term whose stretches have this many rows can be read in place. Others are copied, with a value for each row.
+pub(super) const STRETCH_ROWS_MIN: u64 = 48;
+/// A larger cache is of no use once each value is read this often.
+const READS_ENOUGH: u64 = 1024;
 /// Stands for the inputs that are no axes.
 pub(super) const OTHER_INPUTS: AxisSet = 1 << (AxisSet::BITS - 1);
 
@@ -36,7 +38,7 @@ impl TermGroup {
         let projection = Projection::new(lens, axes);
         let mut sizes = projection.cache_sizes().into_iter();
         let (mut rows, mut reads) = sizes.next().unwrap_or_default();
-        while reads < STRETCH_ROWS_MIN
+        while reads < READS_ENOUGH
             && let Some(larger) = sizes.next().filter(|(rows, _)| *rows <= bytes / 4 / size_of::<u64>() as u64)
         {
             (rows, reads) = larger;

@@ -1,11 +1,13 @@
 //! Evaluates a formula over consecutive rows of a grid, reading its hoisted terms from their caches.
 
 use super::cache::TermCache;
+#[cfg(feature = "jit")]
+use super::hoisting::STRETCH_ROWS_MIN;
 use super::hoisting::{HoistedTerms, OTHER_INPUTS, PAGE_ROWS};
 use crate::SUM_LANES;
 use crate::interpreter::Registers;
 #[cfg(feature = "jit")]
-use crate::jit::{Checks, CodeOptions, Compiled, Scratch};
+use crate::jit::{Checks, CodeOptions, Compiled, Scratch, Stretches};
 use crate::lanes::RowChecks;
 use crate::source::Walk;
 use crate::wide::{BlockInputs, Interpreted, ResultSlots};
@@ -54,6 +56,42 @@ pub(super) struct TierBuffers<'a> {
     pub scratch: Option<&'a mut Scratch>,
 }
 
+/// Which terms the remaining formula reads in place. The others are copied.
+#[derive(Clone, Copy)]
+struct TermAccess {
+    /// The shortest stretch of such a term.
+    stretch_min: u64,
+    /// Whether such a term may be uniform.
+    takes_uniform: bool,
+}
+
+impl TermAccess {
+    /// The interpreter, like kernels, needs many rows at once.
+    const INTERPRETED: Self = Self { stretch_min: PAGE_ROWS, takes_uniform: false };
+
+    fn is_in_place(self, cache: &TermCache) -> bool {
+        cache.stretch() >= self.stretch_min && (self.takes_uniform || !cache.is_uniform())
+    }
+
+    /// Returns whether the code runs for each of several short stretches.
+    fn has_stretches(self) -> bool {
+        self.stretch_min < PAGE_ROWS
+    }
+
+    fn follows_stretches(self, cache: &TermCache) -> bool {
+        self.has_stretches() && cache.stretch() == self.stretch_min
+    }
+}
+
+/// The machine code of a remaining formula.
+#[cfg(feature = "jit")]
+struct RestCode {
+    code: Compiled,
+    access: TermAccess,
+    /// See [`Stretches::inputs`].
+    follows: Vec<bool>,
+}
+
 pub(super) struct GridProgram {
     /// The formula that remains for each row.
     pub rest: TypedFormula,
@@ -62,7 +100,7 @@ pub(super) struct GridProgram {
     interpreter: Interpreted,
     /// The code of `rest` that writes columns, and the code that sums.
     #[cfg(feature = "jit")]
-    compiled: [std::sync::OnceLock<Option<Compiled>>; 2],
+    compiled: [std::sync::OnceLock<Option<RestCode>>; 2],
 }
 
 impl GridProgram {
@@ -130,10 +168,14 @@ impl GridProgram {
         mut sink: GridSink<'_, '_>,
         buffers: &mut TierBuffers<'_>,
     ) -> Option<()> {
-        let is_compiled = self.compile(matches!(sink, GridSink::Sum(_)), buffers);
+        let access = match sink {
+            GridSink::Columns(_) => self.compile(false, buffers).unwrap_or(TermAccess::INTERPRETED),
+            GridSink::Sum(_) => self.compile(true, buffers)?,
+        };
         let (mut done, all) = (0, (rows.end - rows.start) as usize);
         while done < all {
-            let len = self.prepare(rows.start + done as u64, all - done, is_compiled, supplied.is_some(), buffers)?;
+            let row = rows.start + done as u64;
+            let len = self.prepare(row, all - done, access, supplied.is_some(), buffers)?;
             let mut inputs = SmallVec::<[&[u64]; 16]>::new();
             for input in &self.inputs {
                 inputs.push(match (input, supplied) {
@@ -144,7 +186,7 @@ impl GridProgram {
                     (RestInput::Own(..), _) => return None,
                 });
             }
-            self.run_rest(&inputs, done..done + len, &mut sink, buffers)?;
+            self.run_rest(&inputs, row, done..done + len, &mut sink, buffers)?;
             done += len;
         }
         Some(())
@@ -155,17 +197,17 @@ impl GridProgram {
         &mut self,
         row: u64,
         wanted: usize,
-        is_compiled: bool,
+        access: TermAccess,
         is_supplied: bool,
         buffers: &mut TierBuffers<'_>,
     ) -> Option<usize> {
-        // Only compiled code reads uniform inputs.
-        let is_copied = |cache: &TermCache| !cache.has_long_stretches() || (cache.is_uniform() && !is_compiled);
+        let is_copied = |cache: &TermCache| !access.is_in_place(cache);
         let generates = !is_supplied && self.inputs.iter().any(|input| matches!(input, RestInput::Own(..)));
         let has_buffers = generates || self.groups.iter().any(|(cache, _)| is_copied(cache));
         let mut len = if has_buffers { wanted.min(PAGE_ROWS as usize) } else { wanted };
         for (cache, terms) in self.groups.iter_mut().filter(|(cache, _)| !is_copied(cache)) {
-            len = cache.seek(row, len, &mut |rows, outs| terms.run(rows, None, GridSink::Columns(outs), buffers))?;
+            let seek = if access.follows_stretches(cache) { TermCache::seek_series } else { TermCache::seek };
+            len = seek(cache, row, len, &mut |rows, outs| terms.run(rows, None, GridSink::Columns(outs), buffers))?;
         }
         for (cache, terms) in self.groups.iter_mut().filter(|(cache, _)| is_copied(cache)) {
             cache.copy(row, len, &mut |rows, outs| terms.run(rows, None, GridSink::Columns(outs), buffers))?;
@@ -184,28 +226,44 @@ impl GridProgram {
     }
 
     #[cfg(not(feature = "jit"))]
-    fn compile(&self, _sums: bool, _buffers: &TierBuffers<'_>) -> bool {
-        false
+    fn compile(&self, _sums: bool, _buffers: &TierBuffers<'_>) -> Option<TermAccess> {
+        None
     }
 
-    /// Returns whether `rest` runs as machine code.
+    /// Returns how the machine code of `rest` reads the terms, or `None` if no such code runs.
     #[cfg(feature = "jit")]
-    fn compile(&self, sums: bool, buffers: &TierBuffers<'_>) -> bool {
-        let is_uniform = |input: &RestInput| {
-            let RestInput::Term { group, .. } = *input else { return false };
-            self.groups[group].0.has_long_stretches() && self.groups[group].0.is_uniform()
+    fn compile(&self, sums: bool, buffers: &TierBuffers<'_>) -> Option<TermAccess> {
+        let flags = |holds: &dyn Fn(&TermCache) -> bool| {
+            let flag =
+                |input: &RestInput| matches!(*input, RestInput::Term { group, .. } if holds(&self.groups[group].0));
+            self.inputs.iter().map(flag).collect()
+        };
+        let with_stretch = |stretch_min| {
+            let access = TermAccess { stretch_min, takes_uniform: true };
+            let uniform = flags(&|cache| access.is_in_place(cache) && cache.is_uniform());
+            let code =
+                Compiled::with_options(&self.rest, CodeOptions { checks: Checks::Checked, uniform, sums }).ok()?;
+            Some(RestCode { code, access, follows: flags(&|cache| access.follows_stretches(cache)) })
         };
         let compile = || {
-            let uniform = self.inputs.iter().map(is_uniform).collect();
-            Compiled::with_options(&self.rest, CodeOptions { checks: Checks::Checked, uniform, sums }).ok()
+            let stretches = self.groups.iter().map(|(cache, _)| cache.stretch());
+            let short = stretches.filter(|rows| (STRETCH_ROWS_MIN..PAGE_ROWS).contains(rows)).min();
+            match short.and_then(with_stretch).filter(|own| own.code.is_one_loop()) {
+                // Each stretch would begin in another lane, which costs more than a separate pass for the sum.
+                Some(_) if sums => None,
+                own => own.or_else(|| with_stretch(PAGE_ROWS)),
+            }
         };
-        buffers.scratch.is_some() && self.compiled[usize::from(sums)].get_or_init(compile).is_some()
+        buffers.scratch.as_ref()?;
+        Some(self.compiled[usize::from(sums)].get_or_init(compile).as_ref()?.access)
     }
 
-    /// Computes the rows `range` of `sink`.
+    /// Computes the rows `range` of `sink`, which begin at `row` of the grid.
+    #[cfg_attr(not(feature = "jit"), allow(unused_variables))]
     fn run_rest(
         &self,
         inputs: &[&[u64]],
+        row: u64,
         range: Range<usize>,
         sink: &mut GridSink<'_, '_>,
         buffers: &mut TierBuffers<'_>,
@@ -214,7 +272,7 @@ impl GridProgram {
             GridSink::Columns(outs) => outs.iter_mut().map(|out| &mut out[range.clone()]).collect(),
             #[cfg(feature = "jit")]
             GridSink::Sum(lanes) => {
-                let (code, scratch) = (self.compiled[1].get()?.as_ref()?, buffers.scratch.as_mut()?);
+                let (code, scratch) = (&self.compiled[1].get()?.as_ref()?.code, buffers.scratch.as_mut()?);
                 let mut own = rotated(lanes, range.start % SUM_LANES);
                 let failed = code.sum(scratch, inputs, range.len(), &mut own);
                 **lanes = rotated(&own, SUM_LANES - range.start % SUM_LANES);
@@ -224,8 +282,16 @@ impl GridProgram {
             GridSink::Sum(_) => return None,
         };
         #[cfg(feature = "jit")]
-        if let (Some(Some(code)), Some(scratch)) = (self.compiled[0].get(), &mut buffers.scratch) {
-            return (!code.run(scratch, inputs, &mut outs)).then_some(());
+        if let (Some(Some(RestCode { code, access, follows })), Some(scratch)) =
+            (self.compiled[0].get(), &mut buffers.scratch)
+        {
+            let failed = if access.has_stretches() {
+                let (len, offset) = (access.stretch_min as usize, (row % access.stretch_min) as usize);
+                code.run_stretches(scratch, inputs, &mut outs, &Stretches { len, offset, inputs: follows })
+            } else {
+                code.run(scratch, inputs, &mut outs)
+            };
+            return (!failed).then_some(());
         }
         let inputs = BlockInputs { bits: inputs.to_vec(), decimals: Vec::new(), texts: Vec::new() };
         let checks = if self.rest.defers() { RowChecks::Mark(&mut vec![0; range.len()]) } else { RowChecks::Any };

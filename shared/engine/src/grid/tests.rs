@@ -13,7 +13,9 @@ use std::sync::Arc;
 const AMPLE_BYTES: u64 = 16 << 20;
 
 /// The lengths of the axes w, i, x and y.
-const SHAPES: [[u64; 4]; 12] = [
+const SHAPES: [[u64; 4]; 14] = [
+    [3, 90_000, 2, 49],
+    [2, 5, 60, 141],
     [1, 1, 1, 1],
     [1, 1, 1, 9000],
     [1, 1, 40, 5001],
@@ -62,7 +64,7 @@ fn compare(text: &str, shape: [u64; 4], tier: TierChoice, bytes: u64) -> bool {
     let (mut block, mut ours, mut plain, mut is_direct) =
         (Block::default(), Values::default(), Values::default(), true);
     let blocks = sweep.rows().div_ceil(BLOCK_ROWS);
-    for number in [0, 1, blocks / 2, blocks - 1].into_iter().filter(|number| *number < blocks) {
+    for number in [0, 1, 24, blocks / 2, blocks - 1].into_iter().filter(|number| *number < blocks) {
         let rows = number * BLOCK_ROWS..sweep.rows().min((number + 1) * BLOCK_ROWS);
         let case = format!("{text} over {shape:?}, rows {rows:?}, {tier:?}, {bytes} bytes");
         sweep.fill(rows.start, (rows.end - rows.start) as usize, &mut block);
@@ -117,6 +119,15 @@ fn hoisting_keeps_failures_nulls_and_mixed_types() {
     ] {
         compare(text, [3, 5, 2, 301], TierChoice::Jit, AMPLE_BYTES);
     }
+}
+
+#[test]
+#[cfg(feature = "jit")]
+fn sum_over_a_long_last_axis_is_fused() {
+    let mut engine =
+        engine("x * y", &sweep([1, 1, 9, 3000]), TierChoice::Jit, Some(&ByteBudget::new("terms", AMPLE_BYTES)));
+    assert!(engine.evaluate_grid(0..BLOCK_ROWS, &mut Values::default()));
+    assert!(engine.sum_grid(0..BLOCK_ROWS).is_some());
 }
 
 #[test]

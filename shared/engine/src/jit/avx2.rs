@@ -30,7 +30,7 @@ pub(super) fn is_supported() -> bool {
 pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
     let mut code = Assembler::new(0);
     emit!(code; xor r8d, r8d);
-    for VectorLoop { vectors, body, .. } in loops {
+    for (index, VectorLoop { vectors, body, .. }) in loops.iter().enumerate() {
         let (start, test) = (code.new_dynamic_label(), code.new_dynamic_label());
         let bytes = (vectors * VECTOR_BYTES) as i32;
         emit!(code; jmp =>test; .align 64; =>start);
@@ -49,6 +49,10 @@ pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
             }
         }
         emit!(code; add r8, bytes; sub rsi, bytes; =>test; cmp rsi, bytes; jae =>start);
+        if index + 1 == loops.len() {
+            // If rows remain, repeat the body over the last rows.
+            emit!(code; add r8, rsi; sub r8, bytes; test rsi, rsi; mov esi, bytes; jnz =>start);
+        }
     }
     emit!(code; vzeroupper; ret);
     code.finalize()

@@ -3,7 +3,7 @@
 
 use super::plan::{CodePlan, CodeStep};
 use super::vector::{FAILURE_VECTOR, VECTOR_ROWS};
-use super::{CodeOptions, JitError, encoder, operations, unroll};
+use super::{CodeOptions, JitError, PASS_ROWS, encoder, operations, unroll};
 use dynasmrt::cache_control::{prepare_for_execution, synchronize_icache};
 use dynasmrt::mmap::{ExecutableBuffer, MutableBuffer};
 use quipu_formula::typed::TypedFormula;
@@ -58,7 +58,8 @@ impl MachineCode {
         Ok(Self { memory, entries, constants, frame_words: frame_vectors * VECTOR_ROWS })
     }
 
-    /// Runs a segment over `rows` rows, rounded down to a multiple of [`super::PASS_ROWS`].
+    /// Runs a segment over `rows` rows. Unless that is a multiple of [`PASS_ROWS`], the last iteration overlaps the one
+    /// before it.
     ///
     /// # Safety
     /// `table` must have an entry for each input, result and slot of this code's formula and plan, in that order. The
@@ -66,7 +67,9 @@ impl MachineCode {
     /// address of at least `rows` values that nothing else writes during the call. Results and slots must be writable
     /// and overlap nothing.
     #[allow(unsafe_code, reason = "machine code is called by address")]
+    #[inline]
     pub(super) unsafe fn call(&self, segment: usize, table: &[u64], rows: usize, frame: &mut [u64]) {
+        assert!(rows >= PASS_ROWS, "too few rows for one iteration");
         let (code, frame) = (&self.memory[self.entries[segment]..], &mut frame[..self.frame_words]);
         prepare_for_execution(code);
         // SAFETY: the encoder has written a function with the signature of `Entry` at this offset. It accesses only the

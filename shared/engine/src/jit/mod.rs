@@ -3,7 +3,7 @@
 //! An operation without vector instructions, such as `sin` or an int division, is a kernel over a chunk of rows. [`plan`]
 //! splits a formula at the kernels, and this module calls them, so generated code makes no calls. Each segment between
 //! them passes through [`operations`], [`unroll`], [`allocation`] and the processor's encoder. Rows that do not fill a
-//! loop iteration run in padded buffers, so there is no scalar version of the code whose results could differ.
+//! loop iteration overlap others or are padded, so there is no scalar version of the code whose results could differ.
 //!
 //! Results are bit-identical to [`quipu_formula::typed::apply_unary`] and `apply_binary`. Nothing is contracted or
 //! reordered: each instruction becomes the same IEEE 754 operations on every machine.
@@ -16,10 +16,13 @@ mod code;
 mod neon;
 mod operations;
 mod plan;
+mod stretches;
 #[cfg(test)]
 mod tests;
 mod unroll;
 mod vector;
+
+pub(crate) use stretches::Stretches;
 
 use crate::SUM_LANES;
 use crate::lanes::{self, Lanes, RowChecks};
@@ -36,7 +39,7 @@ use smallvec::SmallVec;
 use std::ops::Range;
 use vector::{FAILURE_VECTOR, VECTOR_ROWS};
 
-/// Compiled loops handle a multiple of this many rows.
+/// The rows of the shortest loop iteration.
 const PASS_ROWS: usize = SUM_LANES;
 
 /// The maximum size of a formula that the JIT compiles, in work units: an operation counts as 1, and an operation with
@@ -198,12 +201,9 @@ impl Compiled {
         assert!(!self.options.sums && outs.len() == self.results, "wrong number of result columns");
         assert!(outs.iter().all(|out| out.len() == rows), "the results differ in length");
         scratch.prepare(self);
-        let whole = rows - rows % PASS_ROWS;
-        self.chunks(scratch, inputs, outs, 0..whole);
-        if 0 < whole && whole < rows {
-            // Computing a few rows twice is cheaper than padding.
-            self.chunks(scratch, inputs, outs, rows - PASS_ROWS..rows);
-        } else if whole < rows {
+        if rows >= PASS_ROWS {
+            self.chunks(scratch, inputs, outs, 0..rows);
+        } else if rows > 0 {
             self.padded(scratch, inputs, outs, rows);
         }
         scratch.has_failed()
@@ -268,12 +268,12 @@ impl Compiled {
         scratch.padded = buffer;
     }
 
-    /// Evaluates a multiple of [`PASS_ROWS`] rows.
+    /// Evaluates no rows, or at least [`PASS_ROWS`]. Some are computed twice, unless they are a multiple of that.
     fn chunks(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]], mut rows: Range<usize>) {
         assert_eq!(inputs.len(), self.inputs, "wrong number of input columns");
         while !rows.is_empty() {
             let end = rows.start.saturating_add(self.chunk_rows).min(rows.end);
-            self.chunk(scratch, inputs, outs, rows.start..end);
+            self.chunk(scratch, inputs, outs, rows.start.min(end - PASS_ROWS)..end);
             rows.start = end;
         }
     }

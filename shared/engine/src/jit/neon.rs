@@ -28,7 +28,7 @@ pub(super) fn is_supported() -> bool {
 pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
     let mut code = Assembler::new(0);
     emit!(code; mov x4, xzr);
-    for VectorLoop { vectors, body, .. } in loops {
+    for (index, VectorLoop { vectors, body, .. }) in loops.iter().enumerate() {
         let (start, test) = (code.new_dynamic_label(), code.new_dynamic_label());
         let bytes = vector_offset(*vectors);
         emit!(code; b =>test; =>start);
@@ -47,6 +47,10 @@ pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
             }
         }
         emit!(code; add x4, x4, bytes; sub x1, x1, bytes; =>test; cmp x1, bytes; b.hs =>start);
+        if index + 1 == loops.len() {
+            // If rows remain, repeat the body over the last rows.
+            emit!(code; add x4, x4, x1; sub x4, x4, bytes; tst x1, x1; movz x1, bytes; b.ne =>start);
+        }
     }
     emit!(code; ret);
     code.finalize()
