@@ -7,6 +7,7 @@ use crate::output::encoder::Encoder;
 use crate::output_options::{OutputOptions, Results};
 use crate::runner::{self, OnInterrupt};
 use quipu_api::client_rows::selecting_spec;
+use quipu_calc::totals::unbound_total;
 use quipu_dataset::encode::{self, LimitReached, OUTCOME_CELLS, SortLimit};
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobKind, JobSpec, ResultFormat, RowFormat};
@@ -15,7 +16,10 @@ impl OutputOptions {
     /// Waits for a job, and writes its result.
     pub async fn write_result(&self, session: &Session, id: JobId) -> Result<(), Failure> {
         let view = session.service.job(id).await?;
-        let selecting = selecting_spec(&*session.service, &view).await?;
+        let selecting = match selecting_spec(&*session.service, &view).await? {
+            Some(spec) => Some(planned_spec(session, id, spec).await?),
+            None => None,
+        };
         let (selector, spec) = selecting.map(|stored| client_selection(session, stored)).unzip();
         let stored = match spec.as_ref().map_or(view.format, JobSpec::result_format) {
             ResultFormat::Csv => Format::Csv,
@@ -26,12 +30,16 @@ impl OutputOptions {
             ResultFormat::Arrow => Format::Arrow,
         };
         let format = self.format_of_values(stored != Format::Json).unwrap_or(self.format_or_rendered(stored)?);
+        if stored == Format::Json && !format.is_chart() {
+            format.for_text("reductions")?;
+        }
+        // Report an unwritable output now, because the encoder may have to wait for the job's start.
+        let mut out = self.open(format)?;
+        session.signals.leftover(out.temporary());
         let mut encoder = self.result_encoder(session, id, spec, stored, format).await?;
         if let Some(selector) = selector {
             encoder = encode::chain(selector, encoder);
         }
-        let mut out = self.open(format)?;
-        session.signals.leftover(out.temporary());
         let progress = session.ui.progress(out.is_stdout());
         let job = runner::follow(session, id, encoder.as_mut(), &mut out, progress, OnInterrupt::Leave).await?;
         out.commit_if(|| session.ui.check_strict())?;
@@ -49,9 +57,6 @@ impl OutputOptions {
         format: Format,
     ) -> Result<Box<dyn Encoder>, Failure> {
         let has_rows = stored != Format::Json;
-        if !has_rows && !format.is_chart() {
-            format.for_text("reductions")?;
-        }
         let mut results = Results { has_rows, delimiter: b',', spec: None };
         let converts = has_rows && stored.rows() != format.rows();
         if !(converts
@@ -64,7 +69,7 @@ impl OutputOptions {
         }
         let spec = match spec {
             Some(spec) => spec,
-            None => session.service.job_detail(id).await?.spec,
+            None => planned_spec(session, id, session.service.job_detail(id).await?.spec).await?,
         };
         results.spec = Some(&spec);
         if stored == Format::Csv {
@@ -82,6 +87,16 @@ impl OutputOptions {
             _ => encoder,
         })
     }
+}
+
+/// Returns the spec that describes a job's results, given its `current` spec. The columns, their types and the delimiter
+/// are known only once the master has resolved the job's tables and bound its totals, which precedes the first result.
+async fn planned_spec(session: &Session, id: JobId, current: JobSpec) -> Result<JobSpec, Failure> {
+    if !current.is_unresolved() && unbound_total(&current, &session.formula_limits).is_none() {
+        return Ok(current);
+    }
+    runner::wait_for_results(session, id).await?;
+    Ok(session.service.job_detail(id).await?.spec)
 }
 
 /// Returns an encoder that applies a stored job's sort order and row limit to its rows, as the submitting client would.

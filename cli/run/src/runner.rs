@@ -174,14 +174,7 @@ pub(crate) async fn follow(
     on_interrupt: OnInterrupt,
 ) -> Result<JobView, Failure> {
     let service = &session.service;
-    let shown = ShownProgress::start(service, job, progress);
-    let result = tokio::select! {
-        result = copy(session, job, encoder, out, on_interrupt) => result,
-        never = warn_without_workers(session, job) => match never {},
-        never = hint_at_release(session) => match never {},
-    };
-    shown.stop().await;
-    match result {
+    match with_progress(session, job, progress, copy(session, job, encoder, out, on_interrupt)).await {
         Ok(()) => Ok(service.job(job).await?),
         Err(FollowError::Job(failure)) => Err(failure),
         Err(FollowError::Write(error)) => {
@@ -201,6 +194,37 @@ pub(crate) async fn follow(
             })
         }
     }
+}
+
+/// Waits until a job's stored results begin. Returns the job's error if it fails before that. An interrupt leaves the
+/// job running.
+pub(crate) async fn wait_for_results(session: &Session, job: JobId) -> Result<(), Failure> {
+    let first_chunk = async { session.service.results(job).await?.next().await.transpose() };
+    let waiting = async {
+        tokio::select! {
+            biased;
+            () = session.signals.first() => Err(interrupted()),
+            chunk = first_chunk => chunk.map(drop).map_err(Failure::from),
+        }
+    };
+    with_progress(session, job, session.ui.progress(false), waiting).await
+}
+
+/// Awaits `work`, and meanwhile shows the job's progress and the reasons why it may be slow.
+async fn with_progress<T>(
+    session: &Session,
+    job: JobId,
+    progress: ProgressDisplay,
+    work: impl Future<Output = T>,
+) -> T {
+    let shown = ShownProgress::start(&session.service, job, progress);
+    let result = tokio::select! {
+        result = work => result,
+        never = warn_without_workers(session, job) => match never {},
+        never = hint_at_release(session) => match never {},
+    };
+    shown.stop().await;
+    result
 }
 
 enum FollowError {

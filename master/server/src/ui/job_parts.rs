@@ -105,10 +105,19 @@ fn typed(form: &FormulaPlanView, has_several: bool) -> Markup {
 }
 
 fn settings(view: &JobView, spec: &JobSpec) -> Markup {
+    let unresolved = spec.sources.as_ref().filter(|sources| !sources.is_resolved);
+    let paths = unresolved.and_then(|sources| sources.table.as_ref()).map_or(&[][..], |table| &table.paths);
     html! {
         dl.settings {
             @match &spec.kind {
                 JobKind::Eval { .. } => {}
+                JobKind::Map { formula, name, .. } if !paths.is_empty() => {
+                    (setting("Table", html! {
+                        code { (paths[0].display()) } @if paths.len() > 1 { " and " (paths.len() - 1) " more" }
+                    }))
+                    (setting("Columns", html! { "unknown until the job starts" }))
+                    @if !formula.is_empty() { (setting("Result", html! { code { (name) } })) }
+                }
                 JobKind::Map { formula, name, schema, input, .. } => {
                     (setting("Table", match input {
                         TableInput::Shared { path, .. } => html! { code { (path) } },
