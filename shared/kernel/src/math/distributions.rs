@@ -3,8 +3,9 @@
 
 use super::exp::exp;
 use super::log::ln;
-use super::normal;
-use super::odds::LogOdds;
+use super::odds::{self, GAMMA, LogOdds};
+use super::strip::{STRIP_ROWS, STRIP_ROWS_MIN, Strip, stage};
+use super::{Function1, counts, normal};
 
 /// The range of the shape parameters of the beta and gamma distributions. Within this range, quantiles have their
 /// documented accuracy.
@@ -106,6 +107,17 @@ impl DistributionFunction {
             Self::Quantile(family) => family.quantile(x, a, b),
         }
     }
+
+    /// Writes [`Self::apply`] of each row of `arguments` to `out`, which must have the same length.
+    pub fn over(self, arguments: &[[f64; 3]], out: &mut [f64]) {
+        match self {
+            Self::Quantile(family) => family.try_quantiles(arguments, out),
+            _ => out.fill(f64::NAN),
+        }
+        for (arguments, out) in arguments.iter().zip(out).filter(|(_, out)| out.is_nan()) {
+            *out = self.apply(*arguments);
+        }
+    }
 }
 
 impl DistributionFamily {
@@ -168,6 +180,49 @@ impl DistributionFamily {
             _ if p == 0.0 => 0.0,
             Self::Binomial if p == 1.0 => a * b.ceil(),
             _ => search_count(mean + variance.sqrt() * normal::quantile(p), is_low),
+        }
+    }
+
+    /// Writes the quantile for each row of a probability and two valid parameters, or NaN if the row must be computed
+    /// on its own. A count is written only if rounding errors of the CDF cannot affect it, so it is also the result of
+    /// [`Self::least_count`] with an exact comparison. The count at the probability 0 is always NaN.
+    pub fn try_quantiles(self, arguments: &[[f64; 3]], out: &mut [f64]) {
+        for (rows, out) in arguments.chunks(STRIP_ROWS).zip(out.chunks_mut(STRIP_ROWS)) {
+            if rows.len() < STRIP_ROWS_MIN {
+                out.fill(f64::NAN);
+                continue;
+            }
+            let [p, a, b] = [0, 1, 2].map(|at| {
+                let mut column = Strip::new(rows.len());
+                column.iter_mut().zip(rows).for_each(|(value, row)| *value = row[at]);
+                column
+            });
+            out.copy_from_slice(&self.strip_quantiles(&p, &a, &b));
+        }
+    }
+
+    fn strip_quantiles(self, p: &Strip, a: &Strip, b: &Strip) -> Strip {
+        let log_odds = |b: &Strip| odds::strips::quantiles(a, b, p, &stage!(p -> 1.0 - p));
+        let exp = |d: Strip, factor: f64| Function1::Exp.over_strip(&stage!(d -> d * factor));
+        match self {
+            Self::Beta => {
+                let power = exp(log_odds(b), -1.0);
+                stage!(a, b, power -> 1.0 / (1.0 + b / a * power))
+            }
+            Self::Gamma => {
+                let power = exp(log_odds(&Strip::filled(p.len(), GAMMA)), 1.0);
+                stage!(a, power -> a * power)
+            }
+            Self::Student => {
+                let [a, b, within, beyond] = stage!(p, a => {
+                    let beyond = 2.0 * p.min(1.0 - p);
+                    [0.5, a / 2.0, 1.0 - beyond, beyond]
+                });
+                let size = exp(odds::strips::quantiles(&a, &b, &within, &beyond), 0.5);
+                stage!(p, size -> size.copysign(p - 0.5))
+            }
+            Self::Poisson => counts::poisson(p, a),
+            Self::Binomial => counts::binomial(p, a, b),
         }
     }
 

@@ -5,6 +5,7 @@
 
 use super::blocks::{BATCH_ROWS, Batch, exceeds};
 use super::parts::{Pair, canonicalize_nan, halves, nearest, polynomial, scale, select};
+use super::strip::{Strip, stage};
 use std::f64::consts::{LN_2, LOG2_E};
 
 /// ln 2 as the sum of two floats; the first has 42 bits, so that its product with an exponent is exact.
@@ -87,12 +88,38 @@ pub(super) fn exp_of_pair(x: Pair) -> f64 {
     canonicalize_nan(scale(near_one(r).rounded(), k))
 }
 
+/// Returns [`exp_of_pair`] of each row, or `None` if any result might not be a normal float.
+pub(super) fn normal_exp_of_pairs(hi: &Strip, lo: &Strip) -> Option<Strip> {
+    if !hi.rows_in(-EXP_NORMAL_MAX..EXP_NORMAL_MAX).is_full() {
+        return None;
+    }
+    let [hi, lo, scale] = stage!(hi, lo => {
+        let (r, k) = reduce(Pair { hi, lo });
+        [r.hi, r.lo, f64::from_bits(k << 52)]
+    });
+    let series = stage!(hi -> hi * hi * polynomial(hi, &EXP));
+    Some(stage!(hi, lo, series, scale -> {
+        let power = Pair::sum_ordered(1.0, hi).plus(lo + series).rounded();
+        f64::from_bits(power.to_bits().wrapping_add(scale.to_bits()))
+    }))
+}
+
 /// Returns e^x / 2^k as the sum of two floats, and a `u64` that holds k in its lowest bits. |x| must be below 800.
 #[inline(always)]
 pub(super) fn exp_unscaled(x: f64) -> (Pair, u64) {
     let (r, k) = reduce(Pair { hi: x, lo: 0.0 });
     let power = near_one(r);
     (Pair::sum_ordered(power.hi, power.lo), k)
+}
+
+/// Like [`exp_unscaled`], but the two parts are not normalised. The bits of the third strip hold k.
+pub(super) fn exps_unscaled(x: &Strip) -> [Strip; 3] {
+    let [hi, lo, k] = stage!(x => {
+        let (r, k) = reduce(Pair { hi: x, lo: 0.0 });
+        [r.hi, r.lo, f64::from_bits(k)]
+    });
+    let [hi, lo] = stage!(hi, lo => near_one(Pair { hi, lo }).parts());
+    [hi, lo, k]
 }
 
 #[inline(always)]

@@ -1,9 +1,10 @@
 //! Hyperbolic functions and their inverses. They use polynomials near 0, and exponentials or logarithms elsewhere.
 
-use super::exp::{EXP, exp_unscaled};
+use super::exp::{EXP, exp_unscaled, exps_unscaled};
 use super::inverse::root;
 use super::log::ln_plus;
 use super::parts::{Pair, canonicalize_nan, flip_sign, polynomial, power_of_two, scale, select, sign_bit};
+use super::strip::{Strip, stage};
 
 /// Beyond this argument the hyperbolic sine and cosine are infinite.
 const SINH_MAX: f64 = 711.0;
@@ -97,12 +98,32 @@ fn exp_both(x: f64) -> (Pair, f64, u64) {
 /// sum of two floats.
 #[inline(always)]
 pub(super) fn expm1(x: f64) -> f64 {
-    let bounded = select(x > EXPM1_MAX, EXPM1_MAX, select(x < EXPM1_MIN, EXPM1_MIN, x));
-    let (up, k) = exp_unscaled(bounded);
+    let (up, k) = exp_unscaled(expm1_bounded(x));
+    expm1_near_or(x, expm1_far(up, k))
+}
+
+pub(super) fn expm1s(x: &Strip) -> Strip {
+    let [hi, lo, k] = exps_unscaled(&stage!(x -> expm1_bounded(x)));
+    let far = stage!(hi, lo, k -> expm1_far(Pair::sum_ordered(hi, lo), k.to_bits()));
+    stage!(x, far -> expm1_near_or(x, far))
+}
+
+#[inline(always)]
+fn expm1_bounded(x: f64) -> f64 {
+    select(x > EXPM1_MAX, EXPM1_MAX, select(x < EXPM1_MIN, EXPM1_MIN, x))
+}
+
+/// Returns `up` 2^k - 1.
+#[inline(always)]
+fn expm1_far(up: Pair, k: u64) -> f64 {
     // `k` may hold a negative number, so compare it as an `i64`. Its magnitude is far too small to overflow.
     let k_down = if (k as i64) < NEGLIGIBLE as i64 { k } else { NEGLIGIBLE };
     let sum = Pair::sum(up.hi, -power_of_two(k_down.wrapping_neg()));
-    let far = scale(sum.hi + (sum.lo + up.lo), k);
+    scale(sum.hi + (sum.lo + up.lo), k)
+}
+
+#[inline(always)]
+fn expm1_near_or(x: f64, far: f64) -> f64 {
     let near = x + x * x * polynomial(x, &EXP);
     canonicalize_nan(select(x == 0.0, x, select(x.abs() < EXPM1_NEAR, near, far)))
 }

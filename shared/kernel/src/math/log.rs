@@ -6,6 +6,7 @@
 use super::blocks::{BATCH_ROWS, Batch, exceeds};
 use super::exp::{LN_2_LOWER, LN_2_UPPER};
 use super::parts::{Pair, canonicalize_nan, halves, polynomial, select};
+use super::strip::{Strip, stage};
 
 /// The bits of the square root of 1/2.
 const SQRT_HALF: u64 = 0x3fe6_a09e_667f_3bcd;
@@ -69,9 +70,15 @@ fn split(x: f64) -> (f64, f64) {
 
 #[inline(always)]
 fn split_normal(x: f64) -> (f64, f64) {
-    let bits = x.to_bits().wrapping_add(1.0_f64.to_bits().wrapping_sub(SQRT_HALF));
+    split_at(x, SQRT_HALF)
+}
+
+/// Returns (e, m) with x = 2^e m, for normal x > 0. `least` has the bits of the smallest m, from 1/2 to 1.
+#[inline(always)]
+pub(super) fn split_at(x: f64, least: u64) -> (f64, f64) {
+    let bits = x.to_bits().wrapping_add(1.0_f64.to_bits().wrapping_sub(least));
     let e = f64::from_bits((bits >> 52) | TWO_52) - TWO_52_BIASED;
-    let m = f64::from_bits((bits & FRACTION).wrapping_add(SQRT_HALF));
+    let m = f64::from_bits((bits & FRACTION).wrapping_add(least));
     (e, m)
 }
 
@@ -174,12 +181,51 @@ pub(super) fn log10(x: f64) -> f64 {
 #[inline(always)]
 pub(super) fn ln_pair(x: f64) -> Pair {
     let (e, m) = split(x);
-    let s = Pair { hi: m - 1.0, lo: 0.0 }.quotient(Pair::sum_ordered(1.0, m));
-    let z = Pair::product(s.hi, s.hi).plus(2.0 * s.hi * s.lo);
+    let s = atanh_argument(m);
+    ln_from_atanh(e, atanh_pair(s, atanh_series(square_pair(s), atanh_tail(s.hi))))
+}
+
+/// Returns the parts of [`ln_pair`] of each magnitude.
+pub(super) fn ln_pairs(x: &Strip) -> [Strip; 2] {
+    let [e, m] = stage!(x => <[f64; 2]>::from(split(x.abs())));
+    let [s, s_lo] = stage!(m => atanh_argument(m).parts());
+    let [mut hi, mut lo] = stage!(s, s_lo => square_pair(Pair { hi: s, lo: s_lo }).parts());
+    let tail = stage!(s -> atanh_tail(s));
+    [hi, lo] = stage!(hi, lo, tail => atanh_series(Pair { hi, lo }, tail).parts());
+    [hi, lo] = stage!(s, s_lo, hi, lo => atanh_pair(Pair { hi: s, lo: s_lo }, Pair { hi, lo }).parts());
+    stage!(e, hi, lo => ln_from_atanh(e, Pair { hi, lo }).parts())
+}
+
+/// Returns s such that ln m = 2 atanh s.
+#[inline(always)]
+fn atanh_argument(m: f64) -> Pair {
+    Pair { hi: m - 1.0, lo: 0.0 }.quotient(Pair::sum_ordered(1.0, m))
+}
+
+#[inline(always)]
+fn square_pair(s: Pair) -> Pair {
+    Pair::product(s.hi, s.hi).plus(2.0 * s.hi * s.lo)
+}
+
+#[inline(always)]
+fn atanh_tail(s: f64) -> f64 {
+    s * s * polynomial(s * s, &ATANH_TAIL)
+}
+
+/// Returns atanh(s) / s - 1, where `z` is s^2.
+#[inline(always)]
+fn atanh_series(z: Pair, tail: f64) -> Pair {
     let third = Pair::product(z.hi, THIRD).plus(z.hi * THIRD_REST + z.lo * THIRD);
-    let tail = z.hi * polynomial(z.hi, &ATANH_TAIL);
-    let series = Pair::sum_ordered(third.hi, z.hi * tail).plus(third.lo + 2.0 * z.lo * tail);
+    Pair::sum_ordered(third.hi, z.hi * tail).plus(third.lo + 2.0 * z.lo * tail)
+}
+
+#[inline(always)]
+fn atanh_pair(s: Pair, series: Pair) -> Pair {
     let product = Pair::product(s.hi, series.hi).plus(s.hi * series.lo + s.lo * series.hi);
-    let atanh = Pair::sum_ordered(s.hi, product.hi).plus(product.lo + s.lo);
+    Pair::sum_ordered(s.hi, product.hi).plus(product.lo + s.lo)
+}
+
+#[inline(always)]
+fn ln_from_atanh(e: f64, atanh: Pair) -> Pair {
     Pair::sum_ordered(e * LN_2_UPPER, 2.0 * atanh.hi).plus(e * LN_2_LOWER + 2.0 * atanh.lo)
 }

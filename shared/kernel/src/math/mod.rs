@@ -7,11 +7,16 @@
 //! branches, tables or fused operations, so that loops over them vectorise with bit-identical results at every width.
 //! No crate offers that: `sleef` needs nightly; `wide` and `pxfm` fuse operations where the target can, so their
 //! results depend on it; `pxfm`, `core-math` (C) and `libm` compute one value at a time. libm supplies the sine, cosine
-//! and tangent of arguments beyond 26 million, and the error and gamma functions.
+//! and tangent of arguments beyond 26 million, and the error and gamma functions of single values. Over blocks, we
+//! repeat its operations for those functions in vector lanes.
 
 mod blocks;
+mod counts;
 mod distributions;
+mod erf;
 mod exp;
+mod fdlibm;
+mod gamma;
 mod hyperbolic;
 mod inverse;
 mod kernels;
@@ -23,6 +28,7 @@ mod power;
 mod root;
 mod round;
 mod special;
+mod strip;
 #[cfg(test)]
 mod tests;
 mod trig;
@@ -32,6 +38,7 @@ pub use distributions::{COUNT_VARIANCE_MAX, TRIALS_MAX, is_shape};
 pub use distributions::{DistributionFamily, DistributionFunction};
 pub(crate) use round::FLOAT_POWERS_OF_TEN;
 pub use round::PLACES_MAX;
+pub use strip::STRIP_ROWS;
 pub use whole::TWO_63;
 pub use whole::{IntFunction, factorial, float_to_int};
 
@@ -39,9 +46,13 @@ use crate::prefetch::BlockPrefetcher;
 use blocks::{Kernel1, Kernel2};
 use kernels::Swapped;
 use std::cmp::Ordering;
+use strip::{STRIP_ROWS_MIN, Strip};
 
 /// The version of the math definitions. All attempts of one job run on the same version.
 pub const NUMERICS_VERSION: u32 = 6;
+
+/// Fewer powers than this are computed faster in a single loop than in strips.
+const POW_ROWS_MIN: usize = 64;
 
 /// Evaluates `$body` with `$kernel` bound to the kernel type of `$function`.
 macro_rules! with_kernel1 {
@@ -223,7 +234,35 @@ impl Function1 {
 
     /// Like [`Self::over`], but also prefetches part of the next block through `prefetcher`.
     pub fn over_prefetching(self, x: &[f64], out: &mut [f64], prefetcher: &mut BlockPrefetcher) {
-        with_kernel1!(self, K => blocks::each1::<K>(x, out, prefetcher));
+        match self.strip_kernel() {
+            Some(kernel) if x.len() >= STRIP_ROWS_MIN => {
+                for (x, out) in x.chunks(STRIP_ROWS).zip(out.chunks_mut(STRIP_ROWS)) {
+                    prefetcher.advance(x.len());
+                    out.copy_from_slice(&kernel(&Strip::from_slice(x)));
+                }
+            }
+            _ => with_kernel1!(self, K => blocks::each1::<K>(x, out, prefetcher)),
+        }
+    }
+
+    /// Returns the vector kernel of a function that is defined piecewise.
+    fn strip_kernel(self) -> Option<fn(&Strip) -> Strip> {
+        Some(match self {
+            Self::Erf => erf::erf,
+            Self::Erfc => erf::erfc,
+            Self::Gamma => gamma::gamma,
+            Self::LnGamma => gamma::ln_gamma,
+            Self::NormCdf => special::norm_cdfs,
+            Self::NormInv => normal::strip_quantiles,
+            _ => return None,
+        })
+    }
+
+    #[inline(never)]
+    fn over_strip(self, x: &Strip) -> Strip {
+        let mut out = Strip::new(x.len());
+        self.over(x, &mut out);
+        out
     }
 }
 
@@ -250,6 +289,7 @@ impl Function2 {
     /// Applies the function to each pair of a block. Slices must be as long as `out`.
     pub fn over(self, x: Argument<'_>, y: Argument<'_>, out: &mut [f64]) {
         match (x, y) {
+            (_, Argument::Each(_)) if self == Self::Pow && out.len() >= POW_ROWS_MIN => power::pow_in_strips(x, y, out),
             (Argument::Each(x), Argument::Each(y)) => with_kernel2!(self, K => blocks::each2::<K>(x, y, out)),
             (Argument::Each(x), Argument::All(y)) => self.over_firsts(x, y, out),
             (Argument::All(x), Argument::Each(y)) => {
@@ -266,6 +306,7 @@ impl Function2 {
             Self::Pow if y == 2.0 => blocks::each1::<kernels::Square>(x, out, &mut BlockPrefetcher::default()),
             Self::Pow if y == 0.5 => blocks::each1::<kernels::Root>(x, out, &mut BlockPrefetcher::default()),
             Self::Pow if y == -1.0 => blocks::each1::<kernels::Inverse>(x, out, &mut BlockPrefetcher::default()),
+            Self::Pow if out.len() >= POW_ROWS_MIN => power::pow_in_strips(Argument::Each(x), Argument::All(y), out),
             _ => with_kernel2!(self, K => blocks::each_first::<K>(x, y, out)),
         }
     }

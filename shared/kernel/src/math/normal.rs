@@ -8,7 +8,9 @@
 #![allow(clippy::excessive_precision)]
 
 use super::log::ln;
-use super::parts::polynomial;
+use super::parts::{polynomial, select};
+use super::strip::{Strip, stage};
+use super::{fdlibm, special};
 use multiversion::multiversion;
 
 /// The coefficients of the numerator and the denominator for probabilities u with |u - 1/2| <= 0.425, highest power
@@ -95,6 +97,19 @@ pub(crate) fn quantile(u: f64) -> f64 {
     let r = (-libm::log(tail)).sqrt();
     let z = if r <= 5.0 { ratio(&TAIL, r - 1.6) } else { ratio(&FAR_TAIL, r - 5.0) };
     if q < 0.0 { -z } else { z }
+}
+
+/// Returns [`special::norm_inv`] of each value.
+pub(super) fn strip_quantiles(u: &Strip) -> Strip {
+    let [mut z, distance] = stage!(u => [middle(u - 0.5), (u - 0.5).abs()]);
+    z.set_rows(&distance.rows_in(0.0..MIDDLE_MAX.next_up()).complement(), u, |u| {
+        let tail = stage!(u -> select(u < 0.5, u, 1.0 - u));
+        let log = fdlibm::ln(&tail);
+        let mut z = stage!(u, log -> ratio(&TAIL, (-log).sqrt() - 1.6).copysign(u - 0.5));
+        z.set_each(&tail.rows_in(FAR_TAIL_MAX..1.0).complement(), u, special::norm_inv);
+        z
+    });
+    z
 }
 
 #[inline(always)]

@@ -7,6 +7,8 @@
 //!
 //! Tails come from the continued fraction of DiDonato and Morris (1992).
 
+pub(super) mod strips;
+
 use super::exp::exp;
 use super::hyperbolic::expm1;
 use super::log::{ln, log1p};
@@ -14,7 +16,7 @@ use super::normal;
 use super::special::ln_gamma;
 
 /// A value of the second shape parameter that is large enough for a beta variable to behave as a gamma variable.
-const GAMMA: f64 = 1.267_650_600_228_229_4e30;
+pub(super) const GAMMA: f64 = 1.267_650_600_228_229_4e30;
 /// ln(2 pi) / 2.
 const HALF_LN_TAU: f64 = 0.918_938_533_204_672_7;
 /// From this argument on, Stirling's series is accurate to the last bit.
@@ -146,29 +148,45 @@ impl LogOdds {
 
 /// Returns the beta variable's lower tail at `x`, divided by the density of its log-odds. `left` is a - (a + b) x.
 fn fraction(a: f64, b: f64, x: f64, left: f64) -> f64 {
-    let mut value = a * (left + 1.0) / (a + 1.0);
-    // The loop divides by `value`, which is 0 at the point where the two tails meet. As in Lentz's method, replace 0
-    // with a negligibly small number.
-    if value == 0.0 {
-        value = 1e-150;
-    }
-    let (mut c, mut d) = (value, 0.0);
-    let mut k = 1.0;
-    for _ in 0..TERMS_MAX {
-        let by = 1.0 / (a + 2.0 * k - 1.0);
-        let rest = (b - k) * x * k * by;
-        let numerator = (a + k - 1.0) * by * ((a + b + k - 1.0) * x) * rest;
-        let term = k + rest + (a + k) * (left + 1.0 + k * (2.0 - x)) / (a + 2.0 * k + 1.0);
-        d = 1.0 / (term + numerator * d);
-        c = term + numerator / c;
-        let factor = c * d;
-        value *= factor;
-        if (factor - 1.0).abs() <= FRACTION_END {
+    1.0 / continue_fraction([a, b, x, left], fraction_start(a, left), 0)
+}
+
+/// Returns the first state of Lentz's method: the value, and the ratios c and d.
+#[inline(always)]
+fn fraction_start(a: f64, left: f64) -> [f64; 3] {
+    let value = a * (left + 1.0) / (a + 1.0);
+    // The method divides by `value`, which is 0 at the point where the two tails meet. Replace 0 with a negligibly
+    // small number.
+    let value = if value == 0.0 { 1e-150 } else { value };
+    [value, value, 0.0]
+}
+
+/// Returns the partial numerator and denominator `k`, for the arguments of [`fraction`].
+#[inline(always)]
+fn fraction_terms([a, b, x, left]: [f64; 4], k: f64) -> [f64; 2] {
+    let by = 1.0 / (a + 2.0 * k - 1.0);
+    let rest = (b - k) * x * k * by;
+    let numerator = (a + k - 1.0) * by * ((a + b + k - 1.0) * x) * rest;
+    [numerator, k + rest + (a + k) * (left + 1.0 + k * (2.0 - x)) / (a + 2.0 * k + 1.0)]
+}
+
+/// Returns the next state, followed by the relative change of the value.
+#[inline(always)]
+fn fraction_step([value, c, d]: [f64; 3], [numerator, term]: [f64; 2]) -> [f64; 4] {
+    let (c, d) = (term + numerator / c, 1.0 / (term + numerator * d));
+    [value * (c * d), c, d, (c * d - 1.0).abs()]
+}
+
+/// Returns the limit of the value, from the state after `terms` terms.
+fn continue_fraction(arguments: [f64; 4], mut state: [f64; 3], terms: u32) -> f64 {
+    for k in terms..TERMS_MAX {
+        let [value, c, d, change] = fraction_step(state, fraction_terms(arguments, f64::from(k + 1)));
+        state = [value, c, d];
+        if change <= FRACTION_END {
             break;
         }
-        k += 1.0;
     }
-    1.0 / value
+    state[0]
 }
 
 /// Returns ln gamma(z) - (z - 1/2) ln z + z - ln(2 pi) / 2.
@@ -176,6 +194,11 @@ fn stirling_rest(z: f64) -> f64 {
     if z < STIRLING_MIN {
         return ln_gamma(z) - ((z - 0.5) * ln(z) - z + HALF_LN_TAU);
     }
+    stirling_series(z)
+}
+
+#[inline(always)]
+fn stirling_series(z: f64) -> f64 {
     let w = 1.0 / (z * z);
     let series = [1.0 / 12.0, -1.0 / 360.0, 1.0 / 1260.0, -1.0 / 1680.0, 1.0 / 1188.0, -691.0 / 360_360.0];
     series.iter().rev().fold(0.0, |sum, term| sum * w + term) / z

@@ -35,6 +35,16 @@ pub(super) fn polynomial<const N: usize>(x: f64, coefficients: &[f64; N]) -> f64
     sums[0] + sums[1] * x
 }
 
+/// Like [`polynomial`], but by Horner's rule, which rounds differently.
+#[inline(always)]
+pub(super) fn horner<const N: usize>(x: f64, coefficients: &[f64; N]) -> f64 {
+    let mut sum = coefficients[N - 1];
+    for at in 2..N + 1 {
+        sum = sum * x + coefficients[N - at];
+    }
+    sum
+}
+
 /// Rounds a float below 2^51 to the nearest integer. Returns the integer twice: as a float, and modulo 2^51 in the
 /// lowest bits of a `u64`.
 #[inline(always)]
@@ -124,6 +134,11 @@ impl Pair {
         let ((q_hi, q_lo), (d_hi, d_lo)) = (halves(hi), halves(by.hi));
         let rest = (((self.hi - q_hi * d_hi) - q_hi * d_lo) - q_lo * d_hi) - q_lo * d_lo;
         Self { hi, lo: (rest + (self.lo - hi * by.lo)) * inverse }
+    }
+
+    #[inline(always)]
+    pub(super) fn parts(self) -> [f64; 2] {
+        [self.hi, self.lo]
     }
 
     /// Rounds the pair to one float.

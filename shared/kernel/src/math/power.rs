@@ -1,8 +1,10 @@
 //! Powers, and logarithms to any base.
 
-use super::exp::exp_of_pair;
-use super::log::{ln, ln_pair};
+use super::Argument;
+use super::exp::{exp_of_pair, normal_exp_of_pairs};
+use super::log::{ln, ln_pair, ln_pairs};
 use super::parts::{Pair, canonicalize_nan, flip_sign, select, sign_bit};
+use super::strip::{STRIP_ROWS, Strip, stage};
 
 /// Every float of at least 2^52 is an integer, and every float of at least 2^53 is an even integer.
 const INTEGERS: f64 = 4_503_599_627_370_496.0;
@@ -48,12 +50,58 @@ pub(super) fn inverse(x: f64) -> f64 {
 /// accurate to 65 bits.
 #[inline(always)]
 pub(super) fn pow(x: f64, y: f64) -> f64 {
-    let base = x.abs();
-    let bounded = select(y > EXPONENT_MAX, EXPONENT_MAX, select(y < -EXPONENT_MAX, -EXPONENT_MAX, y));
-    let log = ln_pair(base);
-    let product = Pair::product(bounded, log.hi).plus(bounded * log.lo);
-    let power = exp_of_pair(product);
+    with_special_cases(x, y, exp_of_pair(times_exponent(ln_pair(x.abs()), y)))
+}
 
+/// Writes x^y for any exponents. The logarithm of a constant base is computed once.
+pub(super) fn pow_in_strips(bases: Argument<'_>, exponents: Argument<'_>, out: &mut [f64]) {
+    for (first, out) in (0..).step_by(STRIP_ROWS).zip(out.chunks_mut(STRIP_ROWS)) {
+        let len = out.len();
+        let [x, y] = [bases, exponents].map(|argument| match argument {
+            Argument::Each(values) => Strip::from_slice(&values[first..first + len]),
+            Argument::All(value) => Strip::filled(len, value),
+        });
+        let [mut hi, mut lo] = match bases {
+            Argument::Each(_) => ln_pairs(&x),
+            Argument::All(base) => ln_pair(base.abs()).parts().map(|part| Strip::filled(len, part)),
+        };
+        [hi, lo] = stage!(hi, lo, y => times_exponent(Pair { hi, lo }, y).parts());
+        let power = match normal_exp_of_pairs(&hi, &lo) {
+            Some(power) if x.rows_in(f64::MIN_POSITIVE..f64::INFINITY).is_full() => power,
+            Some(power) if is_integer_power(&x, exponents) => {
+                let odd = u64::from(y[0] % 2.0 != 0.0);
+                stage!(x, power -> flip_sign(power, odd & sign_bit(x)))
+            }
+            power => {
+                let power = power.unwrap_or_else(|| stage!(hi, lo -> exp_of_pair(Pair { hi, lo })));
+                stage!(x, y, power -> with_special_cases(x, y, power))
+            }
+        };
+        out.copy_from_slice(&power);
+        if !matches!(exponents, Argument::All(y) if !is_plain(y)) {
+            let plain = stage!(y -> select(is_plain(y), 1.0, 0.0)).rows_in(1.0..2.0);
+            plain.for_each_descending(|row| out[row] = pow_plain(x[row], y[row]));
+        }
+    }
+}
+
+/// Returns whether the exponent is a constant integer, and all bases are normal numbers.
+fn is_integer_power(x: &Strip, exponents: Argument<'_>) -> bool {
+    matches!(exponents, Argument::All(y) if y.fract() == 0.0)
+        && stage!(x -> x.abs()).rows_in(f64::MIN_POSITIVE..f64::INFINITY).is_full()
+}
+
+#[inline(always)]
+fn times_exponent(log: Pair, y: f64) -> Pair {
+    let bounded = select(y > EXPONENT_MAX, EXPONENT_MAX, y);
+    let bounded = select(bounded < -EXPONENT_MAX, -EXPONENT_MAX, bounded);
+    Pair::product(bounded, log.hi).plus(bounded * log.lo)
+}
+
+/// Returns x^y, given `power` = e^(y ln |x|). They differ only if x is not positive and finite, or y is NaN.
+#[inline(always)]
+fn with_special_cases(x: f64, y: f64, power: f64) -> f64 {
+    let base = x.abs();
     let size = y.abs();
     let shifted = size + INTEGERS;
     let is_integer = size >= INTEGERS || shifted - INTEGERS == size;

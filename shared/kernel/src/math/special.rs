@@ -1,8 +1,10 @@
 //! The error function, the gamma function and the normal distribution.
 
+use super::Function1;
 use super::exp::exp;
 use super::normal::quantile;
 use super::parts::{Pair, canonicalize_nan, select};
+use super::strip::{Strip, stage};
 use std::f64::consts::{FRAC_1_SQRT_2, FRAC_2_SQRT_PI};
 
 /// 1 / sqrt(2) minus the float [`FRAC_1_SQRT_2`].
@@ -29,9 +31,28 @@ pub(super) fn ln_gamma(x: f64) -> f64 {
 /// Returns the standard normal CDF, erfc(-x / sqrt(2)) / 2. In the tail, erfc amplifies the rounding error of its
 /// argument up to 1400 times, so the result is corrected with the derivative of erfc.
 pub(super) fn norm_cdf(x: f64) -> f64 {
+    let z = erfc_argument(x);
+    corrected_cdf(libm::erfc(z.hi), z.lo, exp(-z.hi * z.hi))
+}
+
+pub(super) fn norm_cdfs(x: &Strip) -> Strip {
+    let [z, error, exponent] = stage!(x => {
+        let z = erfc_argument(x);
+        [z.hi, z.lo, -z.hi * z.hi]
+    });
+    let (decay, erfc) = (Function1::Exp.over_strip(&exponent), super::erf::erfc(&z));
+    stage!(erfc, error, decay -> corrected_cdf(erfc, error, decay))
+}
+
+#[inline(always)]
+fn erfc_argument(x: f64) -> Pair {
     let x = select(x > NORMAL_MAX, NORMAL_MAX, select(x < -NORMAL_MAX, -NORMAL_MAX, x));
-    let z = Pair::product(-x, FRAC_1_SQRT_2).plus(-x * FRAC_1_SQRT_2_REST);
-    canonicalize_nan(0.5 * (libm::erfc(z.hi) - z.lo * FRAC_2_SQRT_PI * exp(-z.hi * z.hi)))
+    Pair::product(-x, FRAC_1_SQRT_2).plus(-x * FRAC_1_SQRT_2_REST)
+}
+
+#[inline(always)]
+fn corrected_cdf(erfc: f64, error: f64, decay: f64) -> f64 {
+    canonicalize_nan(0.5 * (erfc - error * FRAC_2_SQRT_PI * decay))
 }
 
 pub(super) fn norm_inv(p: f64) -> f64 {

@@ -6,3 +6,4 @@ mod bits;
 mod edges;
 mod reference;
 mod special;
+mod strips;
