@@ -9,14 +9,15 @@ use super::texts::TextLimits;
 use quipu_formula::CustomFunction;
 use quipu_formula::typed::ExpensiveFunction;
 use quipu_kernel::control::RunControl;
-use quipu_kernel::math::DistributionFunction;
+use quipu_kernel::math::{DistributionFunction, STRIP_ROWS};
 use std::sync::Arc;
 
 /// The maximum number of rows per chunk, and so per call of a WebAssembly module. A decimal register with this many
 /// rows takes 24 KiB, so a few registers fit in the L2 cache.
 pub(super) const CHUNK_ROWS: usize = 1024;
-/// Rows between two checks for cancellation or a passed deadline. A row takes at most a millisecond.
-const ROWS_UNCHECKED: usize = 32;
+/// The fuel that distribution functions use between two checks for cancellation or a passed deadline. It is enough for
+/// 32 of the most expensive rows, each of which takes at most a millisecond.
+const UNITS_UNCHECKED: u64 = 8_000_000;
 
 /// Functions and limits shared by the calls of one engine.
 #[derive(Debug, Default)]
@@ -93,18 +94,30 @@ impl CallContext {
         out: &mut [u64],
         mut failed: impl FnMut(usize),
     ) {
-        for (done, row) in (0..out.len()).filter(|row| skipped[*row] == 0).enumerate() {
-            if done.is_multiple_of(ROWS_UNCHECKED)
-                && self.control.as_ref().is_some_and(|control| control.check().is_err())
+        let mut remaining = (0..out.len()).filter(|row| skipped[*row] == 0).peekable();
+        let (mut rows, mut batch, mut values) = (Vec::new(), Vec::new(), Vec::new());
+        while remaining.peek().is_some() && self.control.as_ref().is_none_or(|control| control.check().is_ok()) {
+            let mut spent = 0;
+            while rows.len() < STRIP_ROWS
+                && spent < UNITS_UNCHECKED
+                && let Some(row) = remaining.next()
             {
-                return;
+                let numbers = std::array::from_fn(|index| {
+                    arguments.get(index).map_or(0.0, |lanes| f64::from_bits(lanes.at(row)))
+                });
+                if let Some(units) = function.units(numbers).filter(|units| *units <= self.units) {
+                    spent += units;
+                    rows.push(row);
+                    batch.push(numbers);
+                } else {
+                    failed(row);
+                }
             }
-            let numbers =
-                std::array::from_fn(|index| arguments.get(index).map_or(0.0, |lanes| f64::from_bits(lanes.at(row))));
-            match function.units(numbers).filter(|units| *units <= self.units).map(|_| function.apply(numbers)) {
-                Some(count) if function.gives_counts() => out[row] = count as u64,
-                Some(value) => out[row] = value.to_bits(),
-                None => failed(row),
+            values.resize(batch.len(), 0.0);
+            function.over(&batch, &mut values);
+            batch.clear();
+            for (row, value) in rows.drain(..).zip(&values) {
+                out[row] = if function.gives_counts() { *value as u64 } else { value.to_bits() };
             }
         }
     }

@@ -7,6 +7,7 @@
 use super::error::SourceError;
 use super::spread::Spread;
 use super::text::{check_name, split_name};
+use multiversion::multiversion;
 use quipu_formula::parse_literal;
 use quipu_kernel::math::{Function1, normal};
 use quipu_spec::job::{Correlation, Scalar};
@@ -108,14 +109,18 @@ impl Mixture {
         Ok(Self { indexes, factor })
     }
 
-    /// Returns the indexes of the variables for which [`Self::scores`] returns values.
+    /// Returns the indexes of the variables that are [mixed](Self::is_mixed).
     pub(super) fn mixed_indexes(&self) -> impl Iterator<Item = usize> {
-        let is_mixed = |parts: &[f64]| parts.iter().filter(|part| **part != 0.0).count() > 1;
-        self.indexes.iter().zip(&self.factor).filter(move |(_, parts)| is_mixed(parts)).map(|(index, _)| *index)
+        self.indexes.iter().copied().filter(|index| self.is_mixed(*index))
     }
 
-    /// Returns the latent normal values of each variable that depends on other variables, keyed by its index. The first
-    /// variable of each correlated group is independent, and so is omitted.
+    /// Returns whether a variable's latent values depend on other variables. Those of the first variable of a
+    /// correlated group are just the normal quantiles of its own random words.
+    pub(super) fn is_mixed(&self, index: usize) -> bool {
+        self.indexes.binary_search(&index).is_ok_and(|at| self.factor[at][..at].iter().any(|part| *part != 0.0))
+    }
+
+    /// Returns the latent normal values of each correlated variable, keyed by its index.
     pub(super) fn scores(&self, spreads: &[Spread], first_row: u64, len: usize) -> BTreeMap<usize, Vec<f64>> {
         if self.indexes.is_empty() {
             return BTreeMap::new();
@@ -129,28 +134,49 @@ impl Mixture {
             independent.push(values);
         }
         let mixed = |(index, parts): (&usize, &Vec<f64>)| {
-            let parts = parts.iter().zip(&independent).filter(|(part, _)| **part != 0.0);
-            if parts.clone().count() == 1 {
-                return None;
-            }
             let mut sums = vec![0.0; len];
-            for (part, values) in parts {
-                sums.iter_mut().zip(values).for_each(|(sum, value)| *sum += part * value);
+            for (part, values) in parts.iter().zip(&independent).filter(|(part, _)| **part != 0.0) {
+                add_multiple(&mut sums, *part, values);
             }
-            Some((*index, sums))
+            (*index, sums)
         };
-        self.indexes.iter().zip(&self.factor).filter_map(mixed).collect()
+        self.indexes.iter().zip(&self.factor).map(mixed).collect()
+    }
+}
+
+#[multiversion(targets("x86_64+avx2"))]
+fn add_multiple(sums: &mut [f64], factor: f64, values: &[f64]) {
+    for (sum, value) in sums.iter_mut().zip(values) {
+        *sum += factor * value;
     }
 }
 
 /// Converts standard normal values to `u64` values that, read as fractions of 2^64, are their cumulative probabilities.
+#[multiversion(targets("x86_64+avx2"))]
 pub(super) fn words_of_scores(scores: &[f64], out: &mut [u64]) {
-    const TWO_64: f64 = 18_446_744_073_709_551_616.0;
     let lower: Vec<f64> = scores.iter().map(|z| -z.abs()).collect();
-    let mut tails = vec![0.0; scores.len()];
-    Function1::NormCdf.over(&lower, &mut tails);
-    for ((word, z), tail) in out.iter_mut().zip(scores).zip(tails) {
-        let below = (tail * TWO_64) as u64;
+    Function1::NormCdf.over(&lower, bytemuck::cast_slice_mut(out));
+    for (word, z) in out.iter_mut().zip(scores) {
+        let below = fixed_point(f64::from_bits(*word));
         *word = if *z > 0.0 { !below } else { below };
+    }
+}
+
+/// Returns p 2^64 rounded down, for p in [0, 1). Unlike a cast, these shifts vectorise with AVX2.
+#[inline(always)]
+fn fixed_point(p: f64) -> u64 {
+    let significand = (p.to_bits() << 11) | (1 << 63);
+    let shift = (0.5_f64.to_bits() >> 52).wrapping_sub(p.to_bits() >> 52);
+    if shift < 64 { significand >> shift } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn fixed_point_matches_a_cast() {
+        let powers = (1..1100).map(|exponent| 0.5_f64.powi(exponent));
+        for p in powers.flat_map(|power| [power, power.next_down(), power * 1.234_567_890_123]) {
+            assert_eq!(super::fixed_point(p), (p * 2.0_f64.powi(64)) as u64, "{p:e}");
+        }
     }
 }

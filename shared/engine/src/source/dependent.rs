@@ -1,6 +1,8 @@
 //! Draws from distributions whose parameters are formulas. The caller evaluates the formulas, and a
 //! [`SampleSource`](super::SampleSource) supplies the random input (the variate) of each draw.
 
+mod batches;
+
 use super::error::{DistributionError, SourceError};
 use super::inversion::{Inversion, Variate};
 use super::parameters::{DrawNumber, check_signature, with_parameters};
@@ -9,10 +11,17 @@ use quipu_spec::job::{ColumnType, DependentDistribution, DrawFamily, Scalar};
 
 /// Cumulative probabilities are cached once this many consecutive rows have had the same distribution parameters.
 const REPEATS_MIN: usize = 32;
-/// The estimated nanoseconds per draw if the quantile function has a closed form, and if it must be computed
-/// numerically.
+/// The estimated nanoseconds per draw if the quantile function has a closed form, for a count, and if it must be
+/// computed numerically.
 const CLOSED_FORM_NS: f64 = 15.0;
-const INVERSION_NS: f64 = 500.0;
+const COUNT_NS: f64 = 30.0;
+const INVERSION_NS: f64 = 300.0;
+
+/// The draws of a block, and its rows with invalid parameters.
+struct BlockDraws {
+    draws: Vec<DrawNumber>,
+    failures: Vec<(usize, String)>,
+}
 
 /// Draws from a [`DependentDistribution`].
 #[derive(Debug)]
@@ -70,7 +79,8 @@ impl DependentSampler {
         use DrawFamily::{Beta, Binomial, Gamma, Pert, Poisson, Student};
         match self.family {
             Pert | Beta | Gamma | Student => INVERSION_NS,
-            Poisson | Binomial if self.folded.is_none() => INVERSION_NS,
+            Poisson | Binomial if self.folded.is_none() && self.has_bounds != [false; 2] => INVERSION_NS,
+            Poisson | Binomial => COUNT_NS,
             _ => CLOSED_FORM_NS + self.constants.len() as f64,
         }
     }
@@ -92,21 +102,41 @@ impl DependentSampler {
     /// # Panics
     /// If `variates` is not the column that a [`SampleSource`](super::SampleSource) yields for the distribution.
     pub fn draw(&self, variates: &Column, varying: &[Values], states: &[RowState]) -> (Column, Vec<(usize, String)>) {
+        let mut out = BlockDraws { draws: vec![DrawNumber::Int(0); states.len()], failures: Vec::new() };
+        let mut rows: Vec<usize> = (0..states.len()).collect();
+        rows.retain(|row| states[*row] == RowState::Valid);
+        let open = self.draw_batches(variates, varying, rows, &mut out);
+        self.draw_rows(variates, varying, &open, &mut out);
+        (self.column(&out.draws), out.failures)
+    }
+
+    fn draw_rows(&self, variates: &Column, varying: &[Values], rows: &[usize], out: &mut BlockDraws) {
         let variate = |row: usize| match variates {
             Column::Float(scores) => Variate::Score(scores[row]),
             Column::Int(words) if self.is_reversed => Variate::Word(!words[row].cast_unsigned()),
             Column::Int(words) => Variate::Word(words[row].cast_unsigned()),
             _ => unreachable!("variates are floats or ints"),
         };
-        let (mut draws, mut failures) = (vec![DrawNumber::Int(0); states.len()], Vec::new());
-        let rows = (0..states.len()).filter(|row| states[*row] == RowState::Valid);
+        self.for_each_inversion(varying, rows, &mut out.failures, |row, inversion, is_reused| {
+            out.draws[row] = inversion.draw(variate(row), is_reused);
+        });
+    }
+
+    /// Calls `visit` with each row, its distribution, and whether many rows have that distribution. Rows with invalid
+    /// parameters are added to `failures` instead.
+    fn for_each_inversion(
+        &self,
+        varying: &[Values],
+        rows: &[usize],
+        failures: &mut Vec<(usize, String)>,
+        mut visit: impl FnMut(usize, &Inversion, bool),
+    ) {
         if let Some(folded) = &self.folded {
-            rows.for_each(|row| draws[row] = folded.draw(variate(row), true));
-            return (self.column(&draws), failures);
+            return rows.iter().for_each(|row| visit(*row, folded, true));
         }
         let (mut numbers, mut last, mut repeats) = (self.constants.clone(), None, 0);
-        for row in rows {
-            let drawn = self.load(varying, row, &mut numbers).and_then(|has_changed| {
+        for &row in rows {
+            let visited = self.load(varying, row, &mut numbers).and_then(|has_changed| {
                 if has_changed {
                     (last, repeats) = (None, 0);
                 }
@@ -115,17 +145,14 @@ impl DependentSampler {
                     Some(inversion) => inversion,
                     none => none.insert(self.inversion(&numbers)?),
                 };
-                Ok(inversion.draw(variate(row), repeats > REPEATS_MIN))
+                visit(row, inversion, repeats > REPEATS_MIN);
+                Ok(())
             });
-            match drawn {
-                Ok(value) => draws[row] = value,
-                Err(error) => {
-                    last = None;
-                    failures.push((row, error.to_string()));
-                }
+            if let Err(error) = visited {
+                last = None;
+                failures.push((row, error.to_string()));
             }
         }
-        (self.column(&draws), failures)
     }
 
     /// Writes the parameters of a row into `numbers`, and returns whether any has changed.

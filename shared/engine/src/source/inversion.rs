@@ -61,6 +61,27 @@ struct CountCache {
     bits: Box<[AtomicU64]>,
 }
 
+/// A draw whose quantile is computed later, together with those of other rows.
+pub(super) struct DeferredDraw {
+    pub(super) family: DistributionFamily,
+    /// The probability and the parameters.
+    pub(super) arguments: [f64; 3],
+    offset: f64,
+    scale: f64,
+    bounds: Bounds,
+}
+
+impl DeferredDraw {
+    pub(super) fn finish(&self, quantile: f64) -> DrawNumber {
+        DrawNumber::Float(lower(higher(self.offset + self.scale * quantile, self.bounds.lo), self.bounds.hi))
+    }
+}
+
+/// Maps a random word to a probability from `below` to `below + kept`.
+fn rescaled(word: u64, below: f64, kept: f64) -> f64 {
+    (below + fraction(word).max(PROBABILITY_MIN) * kept).min(1.0_f64.next_down())
+}
+
 impl Inversion {
     /// Validates the parameters and bounds. The errors are the same as for a distribution with literal parameters.
     #[inline(always)]
@@ -103,7 +124,7 @@ impl Inversion {
             }
             Method::Untruncated => self.transform(fraction(word), is_reused),
             Method::Rescaled { below, kept, bounds } => {
-                let p = (below + fraction(word).max(PROBABILITY_MIN) * kept).min(1.0_f64.next_down());
+                let p = rescaled(word, *below, *kept);
                 let standard = match self.distribution {
                     Normal(..) | LogNormal(..) => Function1::NormInv.apply(p),
                     _ if is_exponential => -Function1::Log1p.apply(-p),
@@ -116,6 +137,31 @@ impl Inversion {
             }
             Method::Literal(sampler) => sampler.draw_one(word),
         }
+    }
+
+    /// Like [`Self::draw`], but leaves the numerical inversion to the caller. Returns `None` if the draw is not a
+    /// quantile of a [`DistributionFamily`].
+    pub(super) fn deferred(&self, word: u64) -> Option<DeferredDraw> {
+        use {Distribution as D, DistributionFamily as F};
+        let (p, bounds) = match self.method {
+            Method::Untruncated => (fraction(word), Bounds::NONE),
+            Method::Rescaled { below, kept, bounds } => (rescaled(word, below, kept), bounds),
+            Method::Literal(_) => return None,
+        };
+        // Adding -0 changes no float.
+        let standard = |family, arguments| DeferredDraw { family, arguments, offset: -0.0, scale: 1.0, bounds };
+        Some(match self.distribution {
+            D::Pert(lo, mode, hi) => {
+                let [a, b] = pert_shapes(lo, mode, hi);
+                DeferredDraw { offset: lo, scale: hi - lo, ..standard(F::Beta, [p, a, b]) }
+            }
+            D::Beta(a, b) => standard(F::Beta, [p, a, b]),
+            D::Gamma(shape, scale) => DeferredDraw { scale, ..standard(F::Gamma, [p, shape, 0.0]) },
+            D::Student(df) => standard(F::Student, [p.max(PROBABILITY_MIN), df, 0.0]),
+            D::Poisson(mean) => standard(F::Poisson, [p, mean, 0.0]),
+            D::Binomial { n, p: success } => standard(F::Binomial, [p, n as f64, success]),
+            _ => return None,
+        })
     }
 
     /// Transforms `x` into a draw. Depending on the distribution, `x` must be a standard normal, standard exponential

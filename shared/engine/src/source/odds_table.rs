@@ -29,8 +29,9 @@ const NODES: [f64; 9] = [
     -0.342_020_143_325_668_7,
 ];
 
-/// The polynomials of an octave, in Newton form.
-type Octave = [[f64; NODES.len()]; PARTS];
+/// The coefficients of a polynomial in Newton form.
+type Polynomial = [f64; NODES.len()];
+type Octave = [Polynomial; PARTS];
 
 /// A piecewise polynomial approximation of the quantile function of a `LogOdds` distribution. The polynomials are built
 /// on first use.
@@ -47,17 +48,34 @@ impl OddsTable {
     }
 
     /// Returns the quantile, with an absolute or relative error below 1e-10.
+    fn quantile(&self, tail: Tail) -> f64 {
+        self.locate(tail).map_or_else(|| self.log_odds.quantile(tail.p, tail.above), |point| interpolate([point])[0])
+    }
+
+    /// Writes [`Self::quantile`] of each tail to `out`, which must have the same length.
+    pub(super) fn over(&self, tails: &[Tail], out: &mut [f64]) {
+        for (tails, out) in tails.chunks(4).zip(out.chunks_mut(4)) {
+            if let [a, b, c, d] = *tails
+                && let (Some(a), Some(b), Some(c), Some(d)) =
+                    (self.locate(a), self.locate(b), self.locate(c), self.locate(d))
+            {
+                out.copy_from_slice(&interpolate([a, b, c, d]));
+            } else {
+                out.iter_mut().zip(tails).for_each(|(out, tail)| *out = self.quantile(*tail));
+            }
+        }
+    }
+
+    /// Returns the polynomial that covers a tail, and its argument.
     #[inline(always)]
-    pub(super) fn quantile(&self, tail: Tail) -> f64 {
+    fn locate(&self, tail: Tail) -> Option<(&Polynomial, f64)> {
         let bits = tail.p.to_bits();
         let octave = FIRST_EXPONENT.wrapping_sub(bits >> 52);
         let index = octave.wrapping_mul(2).wrapping_add(tail.above.into()) as usize;
-        let Some(polynomials) = self.octaves.get(index) else { return self.log_odds.quantile(tail.p, tail.above) };
-        let polynomials = polynomials.get_or_init(|| self.octave(octave, tail.above));
+        let polynomials = self.octaves.get(index)?.get_or_init(|| self.octave(octave, tail.above));
         let part = (bits & FRACTION) >> 49;
         let x = 2.0 * f64::from_bits(((bits << 3) & FRACTION) | 1.0_f64.to_bits()) - 3.0;
-        let terms = NODES.iter().zip(&polynomials[part as usize]).rev();
-        terms.fold(0.0, |sum, (node, coefficient)| sum * (x - node) + coefficient)
+        Some((&polynomials[part as usize], x))
     }
 
     #[cold]
@@ -76,6 +94,18 @@ impl OddsTable {
         };
         Box::new(std::array::from_fn(polynomial))
     }
+}
+
+/// Evaluates several polynomials side by side, since each step of one waits for the step before.
+#[inline(always)]
+fn interpolate<const N: usize>(points: [(&Polynomial, f64); N]) -> [f64; N] {
+    let mut sums = [0.0; N];
+    for (at, node) in NODES.iter().enumerate().rev() {
+        for (sum, (polynomial, x)) in sums.iter_mut().zip(&points) {
+            *sum = *sum * (x - node) + polynomial[at];
+        }
+    }
+    sums
 }
 
 #[cfg(test)]

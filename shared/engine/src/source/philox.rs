@@ -55,46 +55,34 @@ impl Stream {
     }
 }
 
-/// The number of counters that are processed together. It is four times the widest SIMD vector, to hide instruction
-/// latency.
-const LANES: usize = 32;
+/// The number of counters that are processed together.
+const LANES: usize = 64;
+
+/// The four words of each counter between two groups of rounds, aligned to the widest vector.
+#[repr(align(64))]
+struct LaneStates([[u64; LANES]; 4]);
 
 /// Writes the two random words of each of a run of consecutive counters. `counter` is the lower 64 bits of the first
 /// 128-bit counter, and `rest` is the upper 64 bits of all of them.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn write_pairs(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]]) {
-    let mut counter = counter;
-    let (chunks, others) = pairs.as_chunks_mut::<LANES>();
-    for chunk in chunks {
-        write_lanes(keys, counter, rest, chunk);
-        counter = counter.wrapping_add(LANES as u64);
-    }
-    if !others.is_empty() {
-        let mut chunk = [[0; 2]; LANES];
-        write_lanes(keys, counter, rest, &mut chunk);
-        others.copy_from_slice(&chunk[..others.len()]);
-    }
-}
-
-/// Runs the rounds for `LANES` counters. Only the lower half of each word matters. The upper half is deliberately not
-/// cleared: a compiler that knew that half to be 0 would choose slower multiplications.
-#[inline(always)]
-fn write_lanes(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]; LANES]) {
-    let (mut a, mut b, mut c, mut d) = ([0; LANES], [0; LANES], [rest[0]; LANES], [rest[1]; LANES]);
-    for (l, (a, b)) in (0..).zip(a.iter_mut().zip(&mut b)) {
-        let counter = counter.wrapping_add(l);
-        (*a, *b) = (counter, counter.rotate_right(32));
-    }
-    for key in keys {
-        for l in 0..LANES {
-            let first = low(a[l]).wrapping_mul(MULTIPLIERS[0]);
-            let second = low(c[l]).wrapping_mul(MULTIPLIERS[1]);
-            (a[l], b[l]) = (high(second) ^ b[l] ^ key[0], second);
-            (c[l], d[l]) = (high(first) ^ d[l] ^ key[1], first);
+    let LaneStates([a, b, c, d]) = &mut LaneStates([[0; LANES]; 4]);
+    let mut first = counter;
+    // The processor overlaps the iterations of three short loops, but not those of one loop with all ten rounds.
+    for pairs in pairs.chunks_mut(LANES) {
+        let len = pairs.len().min(LANES);
+        for l in 0..len {
+            let counter = first.wrapping_add(l as u64);
+            [a[l], b[l], c[l], d[l]] = rounds([counter, high(counter), rest[0], rest[1]], &keys[..4]);
         }
-    }
-    for (l, pair) in pairs.iter_mut().enumerate() {
-        *pair = [low(a[l]) | b[l] << 32, low(c[l]) | d[l] << 32];
+        for l in 0..len {
+            [a[l], b[l], c[l], d[l]] = rounds([a[l], b[l], c[l], d[l]], &keys[4..7]);
+        }
+        for l in 0..len {
+            let [a, b, c, d] = rounds([a[l], b[l], c[l], d[l]], &keys[7..]);
+            pairs[l] = [low(a) | b << 32, low(c) | d << 32];
+        }
+        first = first.wrapping_add(LANES as u64);
     }
 }
 
@@ -113,15 +101,21 @@ fn high(x: u64) -> u64 {
     x >> 32
 }
 
-/// Runs the ten Philox rounds. Each 32-bit word is held in a `u64`, because SIMD multiplication takes its 32-bit
-/// operands from 64-bit lanes.
 #[inline(always)]
-fn philox([mut a, mut b, mut c, mut d]: [u64; 4], keys: &Keys) -> [u64; 4] {
+fn philox(counter: [u64; 4], keys: &Keys) -> [u64; 4] {
+    rounds(counter, keys).map(low)
+}
+
+/// Runs one round for each key. Each 32-bit word is the lower half of a `u64`, because SIMD multiplication takes its
+/// operands from there. The upper half is not cleared: a compiler that knew it to be 0 would choose slower
+/// multiplications.
+#[inline(always)]
+fn rounds([mut a, mut b, mut c, mut d]: [u64; 4], keys: &[[u64; 2]]) -> [u64; 4] {
     for key in keys {
         let first = low(a).wrapping_mul(MULTIPLIERS[0]);
         let second = low(c).wrapping_mul(MULTIPLIERS[1]);
-        (a, b) = (high(second) ^ b ^ key[0], low(second));
-        (c, d) = (high(first) ^ d ^ key[1], low(first));
+        (a, b) = (high(second) ^ b ^ key[0], second);
+        (c, d) = (high(first) ^ d ^ key[1], first);
     }
     [a, b, c, d]
 }
@@ -151,7 +145,7 @@ mod tests {
     fn random_words_are_the_same_in_batches_and_one_at_a_time() {
         let stream = Stream::new(7, "u");
         for first in [0, 1, 5, 16, u64::from(u32::MAX) * 2 - 3] {
-            for len in [0, 1, 2, 15, 16, 17, 100] {
+            for len in [0, 1, 2, 15, 16, 17, 100, 300] {
                 let mut words = vec![0; len];
                 stream.words(first, &mut words);
                 let expected: Vec<u64> = (0..len as u64).map(|i| stream.word(first + i, 0)).collect();

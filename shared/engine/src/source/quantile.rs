@@ -28,25 +28,30 @@ impl Tail {
     /// Converts a random word to the probability (k + 1/2) / 2^52, where k is the word's upper 52 bits.
     #[inline(always)]
     pub(super) fn from_word(word: u64) -> Self {
-        let below = ((word >> 12) as i64 as f64 + 0.5) * SPACING;
-        let above = word >> 63 == 1;
-        Self { p: if above { 1.0 - below } else { below }, above }
+        Self { p: normal::Probability::tail(word), above: word >> 63 == 1 }
+    }
+
+    /// Returns `lower` for a lower tail and `upper` for an upper one. A branch would be mispredicted for half of all
+    /// draws.
+    #[inline(always)]
+    pub(super) fn pick<T: Copy>(self, lower: T, upper: T) -> T {
+        [lower, upper][usize::from(self.above)]
     }
 
     #[inline(always)]
     fn below(self) -> f64 {
-        if self.above { 1.0 - self.p } else { self.p }
+        self.pick(self.p, 1.0 - self.p)
     }
 
     #[inline(always)]
     fn above(self) -> f64 {
-        if self.above { self.p } else { 1.0 - self.p }
+        self.pick(1.0 - self.p, self.p)
     }
 
     /// Returns the smaller of a value's lower and upper tail probabilities.
     #[inline(always)]
     fn shorter([below, above]: [f64; 2]) -> Self {
-        if above < below { Self { p: above, above: true } } else { Self { p: below, above: false } }
+        Self { p: if above < below { above } else { below }, above: above < below }
     }
 }
 
@@ -281,6 +286,16 @@ impl Quantile {
         }
     }
 
+    /// Like [`Self::over`], at the probabilities of random words.
+    pub(super) fn over_words(&self, words: &[u64], out: &mut [f64]) {
+        if let Self::LogNormal { mean, sd } = self {
+            // Words vectorise better than tails.
+            normal::quantiles(words, out, *mean, *sd);
+            return apply(Function1::Exp, out);
+        }
+        self.over(&words.iter().map(|word| Tail::from_word(*word)).collect::<Vec<_>>(), out);
+    }
+
     /// Writes the quantile at each probability in `tails` to `out`, which must have the same length. The quantiles of a
     /// discrete distribution are integers.
     pub(super) fn over(&self, tails: &[Tail], out: &mut [f64]) {
@@ -300,7 +315,7 @@ impl Quantile {
                 each(tails, out, |tail| {
                     let from_lo = lo + width * (tail.below() * left).sqrt();
                     let from_hi = hi - width * (tail.above() * right).sqrt();
-                    if tail.below() < left { from_lo } else { from_hi }
+                    [from_hi, from_lo][usize::from(tail.below() < left)]
                 });
             }
             Self::Weibull { shape, scale } => {
@@ -317,27 +332,25 @@ impl Quantile {
                 out.iter_mut().for_each(|x| *x = (*x / rate).ceil().max(1.0));
             }
             Self::Gamma { mean, table } => {
-                each(tails, out, |tail| table.quantile(tail));
+                table.over(tails, out);
                 apply(Function1::Exp, out);
                 out.iter_mut().for_each(|x| *x *= mean);
             }
             Self::Beta { odds, lo, hi, table } => {
-                each(tails, out, |tail| table.quantile(tail));
+                table.over(tails, out);
                 apply(Function1::Exp, out);
                 let width = hi - lo;
                 out.iter_mut().for_each(|x| *x = (lo + width / (1.0 + 1.0 / (odds * *x))).min(*hi));
             }
             Self::Student { table } => {
-                each(tails, out, |tail| {
-                    // The t distribution is symmetric. So if one tail of t has probability p, the corresponding upper
-                    // tail of |t| has probability 2p. Look up the quantile of |t|, and apply the sign afterwards.
-                    let (beyond, within) = (2.0 * tail.p, 1.0 - 2.0 * tail.p);
-                    let above = beyond <= 0.5;
-                    0.5 * table.quantile(Tail { p: if above { beyond } else { within }, above })
-                });
+                // The t distribution is symmetric. So if one tail of t has probability p, the corresponding upper tail
+                // of |t| has probability 2p. Look up the quantile of |t|, and apply the sign afterwards.
+                let folded = |tail: &Tail| Tail { p: (2.0 * tail.p).min(1.0 - 2.0 * tail.p), above: tail.p <= 0.25 };
+                table.over(&tails.iter().map(folded).collect::<Vec<_>>(), out);
+                out.iter_mut().for_each(|x| *x *= 0.5);
                 apply(Function1::Exp, out);
                 for (t, tail) in out.iter_mut().zip(tails) {
-                    *t = if tail.above { *t } else { -*t };
+                    *t = tail.pick(-*t, *t);
                 }
             }
             Self::Steps(steps) => each(tails, out, |tail| steps.quantile(tail)),
@@ -376,7 +389,7 @@ fn exponentials(tails: &[Tail], out: &mut [f64]) {
         apply(Function1::Log1p, out);
         for ((log, near), tail) in out.iter_mut().zip(logs).zip(tails) {
             // Negate by subtracting from 0, because unary minus would turn 0 into -0.
-            *log = 0.0 - if tail.above { *near } else { *log };
+            *log = 0.0 - tail.pick(*log, *near);
         }
     }
 }

@@ -19,7 +19,7 @@ use super::correlation::{Mixture, words_of_scores};
 use super::error::{DistributionError, SourceError};
 use super::parameters::{DrawNumber, bounds, check, only_value};
 use super::philox::Stream;
-use super::quantile::{Bounds, Quantile, Tail, Truncation};
+use super::quantile::{Bounds, Quantile, Truncation};
 use super::spread::Spread;
 use super::text::{LIST_LEN_MAX, check_names};
 use super::{DRAWS_MAX, ROWS_MAX, RowSource, begin_block, booleans, codes, floats, ints, list_column, longest_text};
@@ -262,6 +262,7 @@ impl RowSource for SampleSource {
                 out.extend(scores.iter().map(|z| mean + sd * z));
                 continue;
             }
+            let scores = if self.mixture.is_mixed(draw.rank) { scores } else { None };
             let words = Words { spread: &self.spreads[draw.rank], scores, first_row };
             fill(&draw.sampler, draw.stream, words, len, column);
         }
@@ -328,8 +329,10 @@ fn fill(sampler: &Sampler, stream: Stream, words: Words<'_>, len: usize, column:
 /// Returns the upper 53 bits as a fraction in [0, 1).
 #[inline(always)]
 pub(super) fn fraction(word: u64) -> f64 {
-    // Convert through i64, which takes a single instruction.
-    (word >> 11) as i64 as f64 * SPACING_53
+    // AVX2 cannot convert ints to floats. The upper 52 bits become the significand of a float in [1, 2), and the next
+    // bit selects what is subtracted from it. The difference is exact.
+    const ONE: u64 = 1.0_f64.to_bits();
+    f64::from_bits(ONE | (word >> 12)) - f64::from_bits(ONE - ((word >> 11) & 1))
 }
 
 /// Maps `word`, the random word of draw `i`, to a uniform integer below `span` (0 means 2^64). A word that would bias
@@ -376,10 +379,7 @@ fn quantiles(words: &[u64], out: &mut [f64], quantile: &Quantile, truncation: &O
     if let Some(truncation) = truncation {
         return truncation.over(quantile, words, out);
     }
-    let mut tails = [Tail::ENDS[0]; CHUNK];
-    let tails = &mut tails[..words.len()];
-    tails.iter_mut().zip(words).for_each(|(tail, word)| *tail = Tail::from_word(*word));
-    quantile.over(tails, out);
+    quantile.over_words(words, out);
 }
 
 /// Writes a draw for each row, chunk by chunk, by calling `sampler(first row, words, draws)`.
@@ -410,7 +410,9 @@ fn each<T: Copy + Default>(words: Words<'_>, len: usize, out: &mut Vec<T>, sampl
 }
 
 fn exponential(words: Words<'_>, len: usize, rate: f64, out: &mut Vec<f64>) {
-    each(words, len, out, |_, word| ((!word >> 11) + 1) as i64 as f64 * SPACING_53);
+    in_chunks(words, len, out, |_, words, chunk| {
+        chunk.iter_mut().zip(words).for_each(|(slot, word)| *slot = 1.0 - fraction(*word));
+    });
     let mut logs = [0.0; CHUNK];
     for chunk in out.chunks_mut(CHUNK) {
         let logs = &mut logs[..chunk.len()];

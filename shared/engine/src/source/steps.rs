@@ -12,7 +12,8 @@ pub(super) struct Steps {
     first: f64,
     /// For each integer k in the table, the probability of a value of at most k.
     at_most: Vec<f64>,
-    /// For each integer k in the table, the probability of a value greater than k.
+    /// For each integer k in the table, the negated probability of a value greater than k. It ascends like `at_most`,
+    /// so one search serves both tails.
     above: Vec<f64>,
 }
 
@@ -25,7 +26,7 @@ impl Steps {
             Some(*sum)
         };
         let at_most = weights.iter().scan(0.0, running).collect();
-        let mut above: Vec<f64> = weights.iter().skip(1).rev().scan(0.0, running).collect();
+        let mut above: Vec<f64> = weights.iter().skip(1).rev().scan(0.0, running).map(|sum| -sum).collect();
         above.reverse();
         above.push(0.0);
         Self { first, at_most, above }
@@ -74,11 +75,7 @@ impl Steps {
     }
 
     pub(super) fn quantile(&self, tail: Tail) -> f64 {
-        let index = if tail.above {
-            self.above.partition_point(|above| *above > tail.p)
-        } else {
-            self.at_most.partition_point(|at_most| *at_most < tail.p)
-        };
-        self.first + index as f64
+        let (table, key) = (tail.pick(&self.at_most, &self.above), tail.pick(tail.p, -tail.p));
+        self.first + table.partition_point(|entry| *entry < key) as f64
     }
 }
