@@ -236,7 +236,8 @@ fn public_type_names_are_unique() {
 const LAYERS: &[(&str, &[&str])] = &[
     ("spec", &[]),
     ("kernel", &["spec"]),
-    ("formula", &["kernel"]),
+    ("wasm", &["kernel"]),
+    ("formula", &["wasm"]),
     ("engine", &["formula"]),
     ("pages", &["kernel"]),
     ("table-base", &["kernel"]),

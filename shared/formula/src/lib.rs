@@ -61,8 +61,6 @@ pub mod typed;
 mod types;
 mod usage;
 mod value;
-#[cfg(feature = "wasm")]
-pub mod wasm;
 mod window_help;
 
 pub use call_sites::{CallSite, call_sites};
@@ -80,6 +78,8 @@ pub use names::{NameTable, NamedColumn, viewed_column};
 pub use parse::Formula;
 pub use pruning::Conjuncts;
 pub use quipu_spec::evaluation::FormulaLimits;
+#[cfg(feature = "wasm")]
+pub use quipu_wasm as wasm;
 pub use table::FUNCTIONS;
 pub use types::FormulaType;
 pub use window_help::{WINDOW_FUNCTIONS, WindowFunctionInfo};

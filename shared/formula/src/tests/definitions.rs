@@ -179,3 +179,13 @@ fn indented_lines_continue_a_function_definition() {
     assert_eq!(split_definitions(text), ["f(x) = x", "g(x) =\n  t = f(x); // twice\n  t + t"]);
     assert_eq!(split_definitions("\u{feff}f(x) = x"), ["f(x) = x"]);
 }
+
+#[test]
+#[cfg(feature = "wasm")]
+fn number_of_wasm_modules_is_limited() {
+    let wasm = wat::parse_str(r#"(module (func (export "f") (param i64 f64) (result i64) (i64.const 0)))"#).unwrap();
+    let define = |number| crate::define_module(&format!("m{number}::f(int, float) -> int"), &wasm);
+    let parse = |count| Definitions::parse(&(0..count).map(define).collect::<Vec<_>>(), &Default::default(), &[]);
+    assert!(parse(256).is_ok());
+    assert!(parse(257).unwrap_err().message.contains("256 are allowed"));
+}

@@ -1,4 +1,5 @@
-//! User-defined functions in WebAssembly, for computations that formulas cannot express.
+//! User-defined functions in WebAssembly, for computations that formulas cannot express. The syntax of their
+//! definitions belongs in `quipu-formula`.
 //!
 //! A module must be a core module without imports, a start function, threads or relaxed SIMD. [`survey`] validates it
 //! against the limits, [`instrument`] adds a loop over columns, and [`runtime`] compiles and runs it with wasmtime.
@@ -7,6 +8,8 @@
 //! row order nor sharding can change a value. Every operation canonicalises NaNs. Injected instructions count fuel and
 //! call depth, so neither depends on the compiler or the machine.
 
+#![warn(missing_docs, unnameable_types)]
+
 mod error;
 mod instrument;
 mod runtime;
@@ -14,7 +17,8 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
-use error::WasmError;
+pub use error::WasmError;
+
 use instrument::{BATCH_ROWS, FUEL, RESULTS, SKIPPED, argument_column};
 use quipu_kernel::control::RunControl;
 use quipu_kernel::math;
@@ -33,7 +37,7 @@ pub struct WasmFunction {
 
 /// The reason why a call failed.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum CallFailure {
+pub enum CallFailure {
     /// The call exhausted its fuel.
     OutOfFuel,
     /// The call trapped.
@@ -47,12 +51,7 @@ impl WasmFunction {
     ///
     /// # Errors
     /// The module is invalid, exceeds a limit, or lacks a matching export.
-    pub(crate) fn new(
-        wasm: &[u8],
-        export: &str,
-        parameters: &[ColumnType],
-        result: ColumnType,
-    ) -> Result<Self, WasmError> {
+    pub fn new(wasm: &[u8], export: &str, parameters: &[ColumnType], result: ColumnType) -> Result<Self, WasmError> {
         let survey = survey::ModuleSurvey::new(wasm)?;
         let function = survey.export(export, parameters, result)?;
         runtime::check_address_space(runtime::engine()?)?;
@@ -61,27 +60,29 @@ impl WasmFunction {
     }
 
     /// Returns the approximate size of the compiled code in bytes.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.module.memory_bytes()
     }
 
     /// Returns whether the module is compiled. If not, starts compiling it on behalf of the namespace `owner`, and
     /// waits for at most `time_limit`.
-    pub(crate) fn is_compiled(&self, owner: &str, time_limit: Duration) -> bool {
+    pub fn is_compiled(&self, owner: &str, time_limit: Duration) -> bool {
         self.module.compiled_within(owner, time_limit).is_some()
     }
 
-    pub(crate) fn parameters(&self) -> &[ColumnType] {
+    /// Returns the types of the parameters.
+    pub fn parameters(&self) -> &[ColumnType] {
         &self.parameters
     }
 
-    pub(crate) fn result(&self) -> ColumnType {
+    /// Returns the type of the result.
+    pub fn result(&self) -> ColumnType {
         self.result
     }
 
     /// Calls the function once with the bits of its arguments and `units_max` fuel. Returns the result and the fuel
     /// used.
-    pub(crate) fn call(
+    pub fn call(
         &self,
         arguments: &[u64],
         units_max: u64,

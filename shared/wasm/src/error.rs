@@ -5,7 +5,8 @@ use wasmparser::ValType;
 
 /// Why a module's function cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum WasmError {
+#[allow(missing_docs, reason = "each message describes its variant")]
+pub enum WasmError {
     /// The module is invalid, uses a forbidden feature or exceeds a limit.
     #[error("the module is refused: {0}")]
     Refused(String),

@@ -2,7 +2,6 @@
 
 use super::runtime::CompilerPermit;
 use super::{CallFailure, WasmFunction, instrument, survey};
-use crate::{Definitions, define_module};
 use cpu_time::ThreadTime;
 use quipu_kernel::control::RunControl;
 use quipu_spec::job::ColumnType::{Float, Int};
@@ -227,13 +226,4 @@ fn compiling_a_module_waits_only_for_modules_of_the_same_owner() {
     assert!(!own.is_compiled("a", Duration::ZERO), "it was not queued");
     drop(busy);
     until(&mut || own.is_compiled("a", Duration::from_millis(20)));
-}
-
-#[test]
-fn number_of_wasm_modules_is_limited() {
-    let wasm = module("", "(i64.const 0)");
-    let define = |number| define_module(&format!("m{number}::f(int, float) -> int"), &wasm);
-    let parse = |count| Definitions::parse(&(0..count).map(define).collect::<Vec<_>>(), &Default::default(), &[]);
-    assert!(parse(256).is_ok());
-    assert!(parse(257).unwrap_err().message.contains("256 are allowed"));
 }
