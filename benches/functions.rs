@@ -62,7 +62,8 @@ fn best(mut run: impl FnMut()) -> f64 {
 fn quipu(formula: &Formula, block: &Block, tier: TierChoice) -> f64 {
     let types = block.columns.iter().filter_map(|column| column.get(0).column_type());
     let columns: Vec<(String, ColumnType)> = NAMES.map(String::from).into_iter().zip(types).collect();
-    let plan = Plan::new(formula, &columns, &[], &FormulaLimits::default(), tier);
+    let table = ("table".to_owned(), Scalar::Tuple((0..13).map(Scalar::Int).collect()));
+    let plan = Plan::new(formula, &columns, &[table], &FormulaLimits::default(), tier);
     assert_eq!(plan.facts().because, None, "{}", formula.text());
     let (mut engine, mut values) = (Engine::new(&Arc::new(plan)), Values::default());
     let time = best(|| engine.evaluate(block, None, OnError::Fail, black_box(&mut values)));

@@ -331,3 +331,11 @@ for _ in range(100):
         os._exit(int(formula(x=x).sum() != expected))
     assert os.wait()[1] == 0"""
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
+
+
+def test_loop_takes_its_bound_from_a_scalar_argument() -> None:
+    power = quipu.compile("p = 1.0; for(k, n, p *= x); p", {"x": float, "n": int})
+    assert [power(x=2.0, n=n) for n in (3, 4)] == [8.0, 16.0]
+    assert power(x=np.arange(20.0), n=2).tolist() == [x * x for x in range(20)]
+    with pytest.raises(quipu.FormulaError, match="fuel_max"):
+        power(x=2.0, n=10**9)

@@ -176,11 +176,56 @@ fn formula(choices: &mut Choices<'_>) -> String {
             let sign = choices.pick(&["=", "+=", "-=", "*=", "/=", "%=", "^=", "&&=", "||="]);
             format!("v = {first}; v {sign} {second}; v")
         }
+        6..9 => looped(choices),
         _ => {
             let ty = if choices.one_in(3) { Type::Float } else { choices.pick(&TYPES) };
             let depth = 2 + choices.below(4);
             expression(choices, ty, depth)
         }
+    }
+}
+
+/// Generates a formula with loops. Their variables and state have the names of columns, so that expressions read them.
+fn looped(choices: &mut Choices<'_>) -> String {
+    let start = choices.pick(&["", "x = 0.5; ", "i = 1; p = true; ", "x = y; i = j % 5; "]);
+    let (first, other) = (one_loop(choices, 1), expression(choices, Type::Boolean, 1));
+    let value = match choices.below(6) {
+        0 => format!("try({first}, -1)"),
+        1 => format!("if({other}, {first}, null)"),
+        _ => first,
+    };
+    format!("{start}v = {value}; {}", choices.pick(&["v", "v", "x", "i", "v + x", "coalesce(x, y)", "p", "d"]))
+}
+
+/// Generates a loop with up to `depth` levels of loops inside.
+fn one_loop(choices: &mut Choices<'_>, depth: usize) -> String {
+    let (f, end) = (expression(choices, Type::Float, 1), leaf(choices, Type::Float));
+    match choices.below(12) {
+        0 => format!("solve(z, -5, {end}, z - {f})"),
+        1 if depth > 0 => format!("integrate(z, {end}, 2, {f})"),
+        kind => {
+            let body = Vec::from_iter((0..=choices.below(2)).map(|_| statement(choices, depth))).join("; ");
+            let condition = match kind {
+                ..5 => format!(", {}", expression(choices, Type::Boolean, 2)),
+                5 | 6 => ", k < j % 5".into(),
+                _ => String::new(),
+            };
+            format!("for(k, {}, ({body}){condition})", choices.below(5))
+        }
+    }
+}
+
+fn statement(choices: &mut Choices<'_>, depth: usize) -> String {
+    let float = expression(choices, Type::Float, 2);
+    match choices.below(11) {
+        0 | 1 if depth > 0 => format!("x += {}", one_loop(choices, depth - 1)),
+        2 => format!("if({}, ({}), ())", expression(choices, Type::Boolean, 1), statement(choices, 0)),
+        3 | 4 => format!("i {} {}", choices.pick(&["=", "+=", "*=", "/="]), expression(choices, Type::Int, 1)),
+        5 => format!("p {} {}", choices.pick(&["=", "&&=", "||="]), expression(choices, Type::Boolean, 1)),
+        6 => format!("w = {float}; x = y; y = w"),
+        7 => format!("d = {}", expression(choices, Type::Date, 1)),
+        8 => format!("x += table[{}]", choices.pick(&["k", "k - 1", "j % 3"])),
+        _ => format!("x {} {float}", choices.pick(&["=", "+=", "*="])),
     }
 }
 
@@ -633,7 +678,8 @@ pub(crate) fn compare_formula(
     let Ok(formula) = Formula::parse_with(text, &limits, definitions) else { return 0 };
     let columns = COLUMNS.map(|(name, ty)| (name.to_owned(), ty));
     let names = COLUMNS.map(|(name, _)| name.to_owned());
-    let bindings = [("bound".to_owned(), Scalar::Float(-1.25))];
+    let table = Scalar::Tuple([0.5, -2.0, 1e300].map(Scalar::Float).into());
+    let bindings = [("bound".to_owned(), Scalar::Float(-1.25)), ("table".to_owned(), table)];
     let plan = |choice| Arc::new(Plan::new(&formula, &columns, &bindings, &limits, choice));
     let interpreted = plan(TierChoice::Interpreter);
     if interpreted.vectorised().is_none() {

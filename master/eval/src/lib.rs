@@ -481,7 +481,8 @@ impl EvalEngine {
         let definitions = request.definitions.get_or_init(|| Definitions::from_policy(policy, limits, &[]));
         let formula = Formula::parse_with(text, limits, definitions.as_ref().map_err(Clone::clone)?)?;
         let policy = SymbolPolicy { definitions: Vec::new(), ..policy.clone() };
-        let mut symbols = Symbols { policy, ..Symbols::default() };
+        // The checked formula is reused for other values of the same types.
+        let mut symbols = Symbols { policy, defers_bounds: true, ..Symbols::default() };
         names.iter().for_each(|(name, value)| symbols.add_constant(name, value));
         formula.check(&symbols)?;
         let notes: Notes = Some(formula.notes(&symbols)).filter(|notes| !notes.is_empty()).map(Arc::from);

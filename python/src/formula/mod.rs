@@ -124,6 +124,8 @@ pub(crate) struct NativeFormula {
     limits: FormulaLimits,
     tolerates_errors: bool,
     variables: Vec<Variable>,
+    /// The variables that the bounds of loops read. They are compiled as constants.
+    bounds: BTreeSet<String>,
     unread: Vec<UnreadWord>,
     /// Whether the formula contains a total when all its variables are columns.
     may_have_total: bool,
@@ -147,6 +149,8 @@ impl NativeFormula {
         let allowed: Vec<_> = policy.vars_only.take().unwrap_or_else(untyped);
         let mut symbols = Symbols::new(&[], &[], &policy);
         symbols.variables.extend(allowed.iter().cloned());
+        let bounds = formula.bound_variables();
+        symbols.defers_bounds = !bounds.is_empty();
         formula.check(&symbols).map_err(refused)?;
         let variable = |name: &String| {
             let (_, declared) = allowed.iter().find(|(own, _)| own == name)?;
@@ -168,6 +172,7 @@ impl NativeFormula {
             limits,
             tolerates_errors,
             variables,
+            bounds,
             unread,
             may_have_total,
             variants: Mutex::default(),
@@ -410,8 +415,11 @@ impl NativeFormula {
             return Err(invalid(Code::BadField, "out= needs a formula that reads an array"));
         }
         let mut row = Vec::with_capacity(arguments.len());
-        let bindings = arguments.iter().map(|argument| {
+        let bindings = self.variables.iter().zip(arguments).map(|(variable, argument)| {
             let Argument::Single(value) = argument else { return Binding::BuiltIn };
+            if self.bounds.contains(&variable.name) {
+                return Binding::Constant(value.clone());
+            }
             row.extend(scalar::as_cell(value));
             value.column_type().map_or_else(|| Binding::Constant(value.clone()), Binding::Column)
         });
@@ -432,11 +440,14 @@ impl NativeFormula {
         out: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
         let (mut bindings, mut columns, mut arrays) = (Vec::new(), Vec::new(), Vec::new());
-        for argument in arguments {
+        for (variable, argument) in self.variables.iter().zip(arguments) {
             // Numbers are bound as columns too, so that a different value needs no recompilation.
             let (binding, column) = match argument {
                 Argument::OtherColumn => return Ok(None),
                 Argument::BuiltIn => (Binding::BuiltIn, None),
+                Argument::Single(value) if self.bounds.contains(&variable.name) => {
+                    (Binding::Constant(value.clone()), None)
+                }
                 Argument::Single(Scalar::Float(float)) => {
                     (Binding::Column(ColumnType::Float), Some(InputSlice::Repeated(float.to_bits())))
                 }

@@ -1,5 +1,6 @@
 //! The names that the formulas of a job can see.
 
+use crate::indexed::indexed_draws;
 use crate::ordering::row_variable;
 use crate::row_number::{ROW_NUMBER, bound_windows, reads_row_number};
 use quipu_formula::{Definitions, Formula, FormulaLimits, NameTable, NamedColumn, viewed_column};
@@ -21,6 +22,8 @@ pub(crate) fn name_table(spec: &JobSpec) -> NameTable {
     let named = named_formulas(spec).map(|(name, _)| name);
     let windows = bound_windows(spec).chain(reads_row_number(spec).then_some(ROW_NUMBER));
     drawn.chain(named).chain(windows).for_each(|name| table.add_variable(name));
+    // Compiling the draws replaces these entries. Until then, it only matters that an element is not a tuple.
+    indexed_draws(spec).into_iter().for_each(|(draw, _)| table.add_indexed(&draw.name, ColumnType::Float, None));
     for name in spec.lookups.keys() {
         // A column shadows a lookup of the same name.
         if table.column(name).is_none() {

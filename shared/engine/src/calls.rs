@@ -65,6 +65,9 @@ impl CallContext {
             ExpensiveFunction::Text(_) | ExpensiveFunction::Body(_) => {
                 unreachable!("the module `texts` runs string functions")
             }
+            ExpensiveFunction::Loop(_) | ExpensiveFunction::LoopState(..) | ExpensiveFunction::Element(_) => {
+                unreachable!("the module `loops` runs loops and indexes")
+            }
             #[cfg(feature = "wasm")]
             ExpensiveFunction::Module(index) => {
                 let module =

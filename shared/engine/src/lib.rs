@@ -16,12 +16,14 @@
 
 mod calls;
 mod dictionary;
+mod elements;
 mod inputs;
 mod interpreter;
 #[cfg(feature = "jit")]
 mod jit;
 mod joined;
 mod lanes;
+mod loops;
 mod mixed;
 mod plan;
 mod ranges;
@@ -122,6 +124,7 @@ impl Engine {
     pub fn new(plan: &Arc<Plan>) -> Self {
         let mut registers = Registers::default();
         registers.wide.calls = plan.call_context();
+        registers.wide.loops.choice = plan.choice();
         Self {
             plan: Arc::clone(plan),
             evaluator: plan.evaluator(),

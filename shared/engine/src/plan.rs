@@ -243,6 +243,10 @@ impl Plan {
         CallContext { functions, units, text_bytes_max, control: None }
     }
 
+    pub(super) fn choice(&self) -> TierChoice {
+        self.choice
+    }
+
     /// Returns the formula.
     pub fn formula(&self) -> &Formula {
         &self.formula
@@ -252,7 +256,7 @@ impl Plan {
     pub fn cost_ns(&self) -> f64 {
         let is_typed = self.interpreter.is_some() && self.choice != TierChoice::Evalexpr;
         let typed = if is_typed { self.fastest().vectorised() } else { None };
-        typed.map_or_else(|| self.formula.tree_cost_ns(), TypedFormula::cost_ns)
+        typed.map_or_else(|| self.formula.looped_tree_cost_ns(&self.bindings), TypedFormula::cost_ns)
     }
 
     /// Returns what is known about the formula before it is evaluated.

@@ -377,6 +377,47 @@ fn tiers_agree_with_evalexpr_on_edge_cases() {
 }
 
 #[test]
+fn tiers_agree_on_loops() {
+    let bindings = [("rates".to_owned(), Scalar::Tuple([0.5, -1.0, 3.0].map(Scalar::Float).into()))];
+    let blocks = [block(200, false), block(1100, true)];
+    for text in [
+        "u = 0.0; v = 0.0; for(k, 20, (t = u * u - v * v + i / 700.0; v = 2.0 * u * v + y; u = t), u * u + v * v <= 4.0)",
+        "for(k, 6, i = if(i % 2 == 0, i / 2, 3 * i + 1), i != 1); i",
+        "for(k, 3, (t = x; x = y; y = t)); x",
+        "u = x; v = y; for(k, 2, (u = 1.5; v = u)); u + v",
+        "s = 0; for(k, 3, for(m, 4, s += 100 / (i - m), m <= k + j % 2)); s",
+        "s = 1; try(for(k, 9, s *= i), -1) + s",
+        "s = 0.0; if(b, for(k, 4, s += coalesce(y, 1.0), k < j), 7) + s",
+        "n = 0; for(k, 4, if(y > k, n += 1, ())); n",
+        "for(k, 3, x = nullif(x + 1.0, 3.0)); is_null(x)",
+        "for(k, 0, x = 1.0 / 0); x",
+        "for(k, 3, 1 / (i - k))",
+        "for(k, 3, d = date_add(d, i, \"month\")); d",
+        "for(k, 3, x += rates[k] * rates[i % 4] + float(price)); x",
+        "for(k, 2, x = gamma_cdf(x, k + 1)); x + len(land)",
+        "solve(a, -4, 4, a - 0.5 * sin(a) - i / 200.0)",
+        "try(solve(a, x, y, a - 0.7), -1.0)",
+        "integrate(t, 0, y, max(t - x, 0))",
+    ] {
+        let case = Case::new(text, &bindings, &[TierChoice::Interpreter, TierChoice::Jit]);
+        blocks.iter().for_each(|block| case.check(block, None, OnError::Null));
+    }
+}
+
+#[test]
+fn cancelled_run_leaves_a_loop() {
+    use quipu_kernel::{budget::ByteBudget, control::RunControl, memory::RunMemory};
+    let limits = FormulaLimits::CEILING;
+    let formula = Formula::parse("for(k, 10000, for(m, 10000, x += 1.0))", &limits).unwrap();
+    let plan = Arc::new(Plan::new(&formula, &columns(), &[], &limits, TierChoice::Interpreter));
+    let (control, mut values) = (Arc::new(RunControl::default()), Values::default());
+    let mut engine = Engine::new(&plan).for_run(&RunMemory::new(ByteBudget::new("test", 1 << 20)), &control).unwrap();
+    control.cancel();
+    engine.evaluate(&block(4096, true), None, OnError::Skip, &mut values);
+    assert!(!values.states.contains(&RowState::Valid));
+}
+
+#[test]
 fn tiers_agree_on_regular_expressions() {
     for text in [
         r#"regex_matches("NL", land)"#,

@@ -2,11 +2,12 @@
 //! any number of operands.
 //!
 //! Like [`super::interpreter`], it runs one operation at a time over a chunk of rows, and it uses the same loops for
-//! other types. The JIT does not compile these formulas.
+//! other types. The JIT does not compile these formulas, but it does compile the bodies of their loops.
 
 use super::calls::{CHUNK_ROWS, CallContext, skipped_rows};
 use super::interpreter::{REGISTERS_MAX, RegisterProgram, Registers};
 use super::lanes::{self, DecimalLanes, Lanes, RowChecks};
+use super::loops::{CallRows, LoopBuffers, LoopProgram};
 use super::texts::{self, CallArgument, Target, TextLanes};
 use quipu_formula::typed::{
     BinaryOperation, ExpensiveFunction, Instruction, Operation, Register, RegisterType, TypedFormula, UnaryOperation,
@@ -32,6 +33,7 @@ pub(super) struct WideProgram {
     texts: Vec<String>,
     has_texts: bool,
     results: Vec<Register>,
+    loops: LoopProgram,
 }
 
 /// One register for each instruction. The registers grow as needed and never shrink.
@@ -46,6 +48,7 @@ pub(super) struct WideRegisters {
     /// on the tree-walking evaluator.
     pub(super) is_incomplete: bool,
     pub(super) calls: CallContext,
+    pub(super) loops: LoopBuffers,
 }
 
 /// The inputs of a formula. Each input has an entry in all three lists, but only the list of its type holds values.
@@ -70,7 +73,8 @@ impl Interpreted {
     pub(super) fn new(formula: &TypedFormula) -> Option<Self> {
         let instructions = formula.instructions();
         let is_wide = |instruction: &Instruction| matches!(instruction.ty, RegisterType::Decimal | RegisterType::Text);
-        if formula.calls() == 0 && !instructions.iter().any(is_wide) {
+        let has_calls = formula.calls() > 0 || !formula.loops().is_empty() || !formula.elements().is_empty();
+        if !has_calls && !instructions.iter().any(is_wide) {
             return RegisterProgram::new(formula).map(Self::Bits);
         }
         let program = WideProgram {
@@ -79,6 +83,7 @@ impl Interpreted {
             texts: formula.texts().to_vec(),
             has_texts: formula.has_texts(),
             results: formula.results().to_vec(),
+            loops: LoopProgram::new(formula)?,
         };
         let needs_register = |instruction: &&Instruction| {
             !matches!(
@@ -299,6 +304,17 @@ impl WideProgram {
                 let failed = if has_texts {
                     let target = Target::Bits(ty, &mut to);
                     mark(&self.with_texts(operation, registers, inputs, rows, &checks, target), checks)
+                } else if let Operation::Binary(BinaryOperation::Call(function), list, taken) = operation {
+                    let RowChecks::Mark(marks) = checks else {
+                        unreachable!("the rows of formulas with calls are marked")
+                    };
+                    let mut buffers = std::mem::take(&mut registers.loops);
+                    let bits = |register| self.bits(register, registers, inputs, rows);
+                    let arguments: Vec<Lanes<'_>> = self.arguments(list).into_iter().map(bits).collect();
+                    let call = CallRows { arguments: &arguments, taken: bits(taken), out: &mut to, marks };
+                    let failed = self.loops.call(function, call, &registers.calls, &mut buffers);
+                    registers.loops = buffers;
+                    failed
                 } else {
                     self.to_bits(operation, registers, inputs, rows, &mut to, checks)
                 };
@@ -374,11 +390,6 @@ impl WideProgram {
             Operation::Binary(BinaryOperation::CompareDecimal(comparison), a, b) => {
                 let (a, b) = (decimals(a), decimals(b));
                 each(to, checks, |row| Some(comparison.holds(Some(decimal::order(a.at(row), b.at(row)))).into()))
-            }
-            Operation::Binary(BinaryOperation::Call(function), list, taken) => {
-                let RowChecks::Mark(marks) = checks else { unreachable!("the rows of formulas with calls are marked") };
-                let arguments: Vec<Lanes<'_>> = self.arguments(list).into_iter().map(bits).collect();
-                registers.calls.call(function, &arguments, bits(taken), to, marks)
             }
             Operation::Unary(operation, a) => lanes::unary(operation, bits(a), to, checks),
             Operation::Binary(operation, a, b) => lanes::binary(operation, bits(a), bits(b), to, checks),

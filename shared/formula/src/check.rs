@@ -4,11 +4,12 @@ use super::custom::CustomFunction;
 use super::error::{ErrorCode, FormulaError, echo};
 use super::functions::{self, Arguments, FunctionInfo};
 use super::help;
+use super::loop_row::malformed_loop;
 use super::names::viewed_column;
 use super::parse::Formula;
 use super::scan::Kind;
 use super::table::FUNCTIONS;
-use super::tree::walk;
+use super::tree::{special_call, walk};
 use evalexpr::{Node, Operator};
 use quipu_kernel::calendar;
 use quipu_kernel::decimal;
@@ -31,6 +32,10 @@ pub struct Symbols {
     pub variables: Vec<(String, Option<ColumnType>)>,
     /// The variables that are tuples, with the distinct types of their elements.
     pub tuples: Vec<(String, Vec<ColumnType>)>,
+    /// The constants that are numbers or booleans, which the bound of a loop may read.
+    pub constants: Vec<(String, Scalar)>,
+    /// Whether the bounds of loops are left for each evaluation to check, because its constants are not known yet.
+    pub defers_bounds: bool,
     /// The variables and functions that a formula may name.
     pub policy: SymbolPolicy,
 }
@@ -101,7 +106,7 @@ impl Symbols {
     /// Creates symbols from typed columns and from bindings, which have the types of their values.
     pub fn new(columns: &[(String, ColumnType)], bindings: &[(String, Scalar)], policy: &SymbolPolicy) -> Self {
         let columns = columns.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
-        let mut symbols = Self { variables: columns.collect(), tuples: Vec::new(), policy: policy.clone() };
+        let mut symbols = Self { variables: columns.collect(), policy: policy.clone(), ..Self::default() };
         bindings.iter().for_each(|(name, value)| symbols.add_constant(name, value));
         symbols
     }
@@ -114,7 +119,17 @@ impl Symbols {
         {
             self.tuples.push((name.to_owned(), element_types(elements)));
         }
+        if matches!(value, Scalar::Int(_) | Scalar::Float(_) | Scalar::Boolean(_)) {
+            self.constants.push((name.to_owned(), value.clone()));
+        }
         self.variables.push((name.to_owned(), value.column_type()));
+    }
+
+    /// Returns whether a variable has a known type and is not one of `constants`. A constant that has the name of a
+    /// column only replaces that column's nulls.
+    fn varies(&self, name: &str) -> bool {
+        let typed = self.variables.iter().filter(|(known, ty)| known == name && ty.is_some());
+        typed.count() > self.constants.iter().filter(|(known, _)| known == name).count()
     }
 
     pub(super) fn elements_of(&self, name: &str) -> Option<&[ColumnType]> {
@@ -125,7 +140,8 @@ impl Symbols {
 impl Formula {
     /// Checks the formula against `symbols`. Every variable must be known (or assigned before it is read), and allowed
     /// by the policy. Every function must be known, allowed, and called with a valid number of arguments. No
-    /// subexpression may have a type error that fails every row that evaluates it.
+    /// subexpression may have a type error that fails every row that evaluates it. Loops must have constant bounds
+    /// within the limit; a variable of unknown type is assumed to be a constant.
     ///
     /// `vars_only` restricts only the formula's inputs, not the variables that it assigns.
     ///
@@ -154,15 +170,18 @@ impl Formula {
         let mut calls = Vec::new();
         walk(self.tree(), self.tokens(), |node, token| {
             if let Operator::FunctionIdentifier { identifier } = node.operator() {
-                calls.push((identifier.as_str(), arguments(node), token));
+                calls.push((identifier.as_str(), node, token));
             }
         });
         calls.sort_by_key(|(.., token)| *token);
         let allowed = symbols.policy.functions;
         let wrong =
-            calls.into_iter().filter_map(|(name, given, token)| self.check_function(name, given, token, allowed).err());
+            calls.into_iter().filter_map(|(name, call, token)| self.check_function(name, call, token, allowed).err());
         errors.extend(wrong.take(each_max));
         errors.extend(self.type_errors(symbols));
+        if !symbols.defers_bounds {
+            errors.extend(self.loop_bounds(&|name| symbols.varies(name), &symbols.constants, self.fuel_max()).err());
+        }
         errors.sort_by_key(|error| (error.line, error.column));
         errors
     }
@@ -210,10 +229,11 @@ impl Formula {
     fn check_function(
         &self,
         name: &str,
-        given: Option<usize>,
+        call: &Node,
         token: Option<usize>,
         allowed: FunctionSet,
     ) -> Result<(), FormulaError> {
+        let given = arguments(call);
         let Some(arguments) = self.arguments_of(name) else { return Err(self.unknown_function(token)) };
         // A custom function is always allowed, because the caller registered it.
         if self.function(name).is_some_and(|info| !info.is_in(allowed)) {
@@ -228,7 +248,14 @@ impl Formula {
             Some(given) if !arguments.takes(given) => {
                 Err(self.error_at(token, ErrorCode::WrongArgumentCount, arguments.count_message(name, given)))
             }
-            _ => Ok(()),
+            _ => match self
+                .function(name)
+                .filter(|info| info.is_loop() && special_call(call).is_none())
+                .map(malformed_loop)
+            {
+                Some(failure) => Err(self.error_at(token, failure.code, failure.message)),
+                None => Ok(()),
+            },
         }
     }
 
@@ -239,6 +266,8 @@ impl Formula {
             "numbers are written as in 1000, 2.5, 1e-3 or 0x1f".into()
         } else if name.starts_with('\'') {
             "strings are written in double quotes".into()
+        } else if self.names().has_loops && self.assigned().iter().any(|own| own == name) {
+            "assign it before the loop or branch".into()
         } else if let Some(column) = self.definitions().name_table().starting_with(name) {
             format!("did you mean {}?", echo(&quoted(&column.header)))
         } else if let Some(near) = nearest(name, known.iter().copied()) {

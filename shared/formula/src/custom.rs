@@ -56,9 +56,9 @@ pub enum CustomFunctionError {
     BadName(String),
 }
 
-/// Rejects a name that is invalid for a user-defined function.
+/// Rejects a name that is invalid for a user-defined function. One with the name of a loop hides that loop.
 pub(super) fn check_name(name: &str) -> Result<(), CustomFunctionError> {
-    if functions::find(name).is_some_and(|info| info.name == name) {
+    if functions::find(name).is_some_and(|info| info.name == name && !info.is_loop()) {
         return Err(CustomFunctionError::BuiltIn(name.into()));
     }
     let is_part = |part: &str| {

@@ -7,6 +7,7 @@ use super::error::{ErrorCode, FormulaError, echo};
 use super::functions::{self, Arguments};
 use super::grammar;
 use super::library::defined_name;
+use super::loop_syntax::LoopSyntax;
 use super::modules::{self, MODULES_BYTES_MAX, MODULES_MAX, is_module};
 use super::names::NameTable;
 use super::parse::build_tree;
@@ -83,8 +84,10 @@ impl Definitions {
             definitions.modules.push(function);
         }
         let functions = &[functions, definitions.modules.as_slice()].concat();
+        let defined = texts.iter().map(|text| defined_name(text)).chain(functions.iter().map(CustomFunction::name));
+        let defined: HashSet<&str> = defined.collect();
         for text in texts {
-            let definition = Definition::parse(text, &limits)?;
+            let definition = Definition::parse(text, &limits, &|name| defined.contains(name))?;
             let is_custom = functions.iter().any(|function| function.name() == definition.name);
             let index = definitions.all.len();
             if is_custom || definitions.by_name.insert(definition.name.clone(), index).is_some() {
@@ -252,8 +255,8 @@ fn bad_function(message: String) -> FormulaError {
 }
 
 impl Definition {
-    fn parse(text: &str, limits: &FormulaLimits) -> Result<Self, FormulaError> {
-        let mut tokens = scan::scan(text, limits).map_err(|error| error.in_function(defined_name(text)))?;
+    fn parse(text: &str, limits: &FormulaLimits, is_defined: &dyn Fn(&str) -> bool) -> Result<Self, FormulaError> {
+        let tokens = scan::scan(text, limits).map_err(|error| error.in_function(defined_name(text)))?;
         let kind = |at: usize| tokens.get(at).map(|token| token.kind);
         let mut at = 2;
         let mut parameters: Vec<String> = Vec::new();
@@ -277,12 +280,18 @@ impl Definition {
             return Err(bad_function(format!("the function {name} has more than {PARAMETERS_MAX} parameters")));
         }
         let begin = tokens[at + 1].end;
-        let tokens = tokens.split_off(at + 2);
+        let syntax = LoopSyntax { is_defined, table: &NameTable::default(), parameters: &parameters };
+        let mut tokens = syntax.scan(text, limits).map_err(|error| error.in_function(&name))?;
+        tokens.retain(|token| token.start >= begin);
         if tokens.is_empty() {
             return Err(bad_function(format!("the function {name} has no formula after its =")));
         }
-        let names = grammar::check(text, &tokens, limits)
-            .and_then(|()| build_tree(text, &text[begin..], &tokens, limits))
+        let rewritten = grammar::check(text, &tokens, limits)
+            .and_then(|()| syntax.rewrite(text, &tokens))
+            .map_err(|error| error.in_function(&name))?;
+        let source = rewritten.as_ref().map(|tokens| scan::source(text, tokens));
+        let tokens = rewritten.unwrap_or(tokens);
+        let names = build_tree(text, source.as_deref().unwrap_or(&text[begin..]), &tokens, limits)
             .map(|tree| Names::new(&tree, &tokens))
             .map_err(|error| error.in_function(&name))?;
         let is_known = |input: &&String| {

@@ -45,6 +45,8 @@ pub struct Evaluator {
     known: Vec<String>,
     /// The memory charge for the values of a block.
     charge: Option<ValueCharge>,
+    /// The error of every row, if the bounds of the loops are invalid or exceed the limit.
+    refusal: Option<Box<FormulaError>>,
 }
 
 /// The memory that is reserved from the budget for a block's strings and tuples. The reservation grows as the values
@@ -119,9 +121,16 @@ impl Evaluator {
             }
         }
         let assigned = names.assigned.iter().filter_map(|name| names.slot(name)).collect();
-        let row = Row::new(bound.clone(), &limits.effective(), formula.custom_functions());
+        let limits = limits.effective();
+        let mut row = Row::new(bound.clone(), &limits, formula.custom_functions());
+        let is_column = |name: &str| variables.iter().any(|variable| variable == name);
+        let mut refusal = None;
+        match formula.loop_bounds(&is_column, bindings, limits.fuel_max) {
+            Ok(bounds) => row.bounds = bounds,
+            Err(error) => refusal = Some(Box::new(error)),
+        }
         let known = variables.iter().chain(bindings.iter().map(|(name, _)| name)).cloned().collect();
-        Self { formula: formula.clone(), row, inputs, bound, assigned, known, charge: None }
+        Self { formula: formula.clone(), row, inputs, bound, assigned, known, charge: None, refusal }
     }
 
     /// Returns the formula.
@@ -352,6 +361,9 @@ impl Evaluator {
 
     #[inline]
     fn evaluate_program(&mut self, program: &Program) -> Result<Option<Value>, FormulaError> {
+        if let Some(error) = &self.refusal {
+            return Err((**error).clone());
+        }
         self.row.meter.refill();
         match self.row.value(program, program.root()) {
             Ok(value) => Ok(value),

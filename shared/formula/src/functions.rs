@@ -293,6 +293,11 @@ impl FunctionInfo {
         ["date", "timestamp", "decimal"].iter().any(|name| self.signature.contains(name))
     }
 
+    /// Returns whether this is `for`, `solve` or `integrate`.
+    pub(super) fn is_loop(&self) -> bool {
+        matches!(self.lowering, Lowering::Special(SpecialForm::Loop(_)))
+    }
+
     /// Returns the underlying distribution function, if any.
     pub(super) fn distribution_function(&self) -> Option<DistributionFunction> {
         match self.body {

@@ -4,7 +4,9 @@
 //! The check is iterative and takes linear time. evalexpr then parses the formula, and may still reject it.
 
 use super::error::{ErrorCode, FormulaError, echo};
+use super::functions::special_form;
 use super::help::for_sign;
+use super::lowering::SpecialForm;
 use super::scan::{FormulaToken, Kind};
 use quipu_spec::evaluation::FormulaLimits;
 
@@ -123,7 +125,8 @@ impl Walk<'_> {
         }
         match self.levels.last() {
             Some(Level { open: Some(open), .. }) => {
-                let message = "this ( is never closed: add a )".into();
+                let (opening, closing) = if self.token_text(*open) == "[" { ('[', ']') } else { ('(', ')') };
+                let message = format!("this {opening} is never closed: add a {closing}");
                 Err(self.error(*open, ErrorCode::UnmatchedParenthesis, message))
             }
             _ => Ok(()),
@@ -141,7 +144,12 @@ impl Walk<'_> {
             None => false,
         };
         if mixed {
-            let message = "a ; cannot follow a , directly: put the tuple in parentheses, as in (1, 2); 3".into();
+            let callee = self.levels.last().and_then(|level| self.tokens.get(level.open?.checked_sub(1)?));
+            let remedy = match callee.and_then(|token| special_form(&token.name)) {
+                Some(SpecialForm::Loop(_)) => "put the statements in parentheses, as in for(k, 9, (a += k; b += a))",
+                _ => "put the tuple in parentheses, as in (1, 2); 3",
+            };
+            let message = format!("a ; cannot follow a , directly: {remedy}");
             return Err(self.error(at, ErrorCode::MixedSequence, message));
         }
         Ok(())

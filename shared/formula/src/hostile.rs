@@ -83,6 +83,13 @@ pub fn cases() -> Vec<(&'static str, String)> {
         ("names_1k", (0..1_000).map(|number| format!("v{number}")).collect::<Vec<_>>().join("+")),
         ("tuple_then_semicolon", "1,2;3".into()),
         ("unicode_spaces", "1\u{2003}+\u{a0}1".into()),
+        ("loop_of_most_steps", "for(k,9223372036854775807,1)".into()),
+        ("loops_nested_90", nested("for(k,2,", "1", ")", 90)),
+        ("loops_nested_in_conditions", nested("for(k,1,1,0<", "1", ")", 90)),
+        ("roots_nested_9", nested("solve(x,0,1,x-", "0.5", ")", 9)),
+        ("string_doubled_by_loop", "a=\"x\";for(k,1000,a+=a)".into()),
+        ("tuple_deepened_by_loop", "a=(1,1);for(k,1000,a=(a,1))".into()),
+        ("brackets_open_4k", format!("for(k,1,1)+{}", "a[".repeat(4_000))),
         ("separators_only", ";".repeat(1_900)),
         ("commas_only", ",".repeat(1_900)),
     ]

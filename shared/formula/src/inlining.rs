@@ -37,6 +37,11 @@ fn inlined_local_name(name: &str, call: usize) -> String {
     format!("{name}{CALL_MARK}{call}")
 }
 
+/// Returns the name of a loop's variable. `number` is unique within the formula or function that has the loop.
+pub(super) fn loop_variable_name(name: &str, number: usize) -> String {
+    format!("{name}{CALL_MARK}loop{number}")
+}
+
 impl Definitions {
     /// Inlines the calls of user-defined functions. Returns `None` if the formula calls none.
     pub(super) fn inline(
@@ -192,8 +197,7 @@ impl Writer<'_> {
                     _ => self.push(scope, token, token.kind, &inlined_local_name(&token.name, call.number)),
                 }
             }
-            (Kind::Name | Kind::Target | Kind::Function, _) => self.push(scope, token, token.kind, &token.name),
-            _ => self.push(scope, token, token.kind, scope.text.get(token.start..token.end).unwrap_or_default()),
+            _ => self.push(scope, token, token.kind, token.spelling(scope.text)),
         }
     }
 

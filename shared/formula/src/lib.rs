@@ -11,6 +11,7 @@
 //! - [`table`] defines each built-in function, with the types of [`functions`] and [`lowering`]; [`operators`] defines
 //!   the operators.
 //! - The [`Evaluator`] runs a [`program`] one [`row`] at a time, within a budget.
+//! - [`loop_syntax`], [`loop_bounds`] and [`loop_row`] parse, limit and run loops.
 //! - [`typed`] is the intermediate representation that the engine interprets or compiles.
 
 #![warn(missing_docs, unnameable_types)]
@@ -29,12 +30,16 @@ mod functions;
 mod grammar;
 mod help;
 pub mod hostile;
+mod indexed;
 mod inlining;
 mod json;
 mod layout;
 mod library;
 mod limits;
 mod literal;
+mod loop_bounds;
+mod loop_row;
+mod loop_syntax;
 mod lowering;
 mod meter;
 mod modules;
@@ -47,7 +52,9 @@ mod patterns;
 mod pretty;
 mod program;
 mod pruning;
+mod quadrature;
 mod resolve;
+mod roots;
 mod row;
 mod scan;
 mod stack;
@@ -71,6 +78,7 @@ pub use error::{ErrorCode, FormulaError};
 pub use evaluate::{Evaluator, ValueCharge};
 pub use functions::{Arguments, CONSTANTS, FunctionInfo, constant};
 pub use help::FunctionHelp;
+pub use indexed::IndexedValues;
 pub use library::{FunctionLibrary, add_needed, defined_name, split_definitions};
 pub use literal::parse_literal;
 pub use modules::{define_module, module_file, shown_definition};

@@ -7,6 +7,7 @@ use quipu_kernel::calendar::DateField;
 use quipu_kernel::compare::Comparison;
 use quipu_kernel::decimal::Rounding;
 use quipu_kernel::math::{DistributionFunction, Function1, Function2, IntFunction};
+use std::ops::Range;
 
 /// Selects the instructions that a built-in function is lowered to. The instructions must give the same results as the
 /// function's row-by-row implementation, bit for bit, and must fail in the same rows.
@@ -82,6 +83,9 @@ pub(super) enum Lowering {
     Lookup,
     Step,
     Interpolate,
+
+    /// An element of a tuple or of an indexed draw.
+    Element,
 }
 
 /// A string function or operator that has a kernel for whole columns. The kernels do not allocate per row.
@@ -117,4 +121,35 @@ pub(super) enum SpecialForm {
     Coalesce,
     NullIf,
     Try,
+    Loop(LoopKind),
+}
+
+/// A function that evaluates some of its arguments repeatedly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LoopKind {
+    /// `for(k, steps, body, condition)`.
+    For,
+    /// `solve(x, lo, hi, f)`.
+    Solve,
+    /// `integrate(x, lo, hi, f, panels)`.
+    Integrate,
+}
+
+impl LoopKind {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::For => "for",
+            Self::Solve => "solve",
+            Self::Integrate => "integrate",
+        }
+    }
+
+    /// Returns which of `count` arguments are evaluated in each step, or `None` if `count` is wrong.
+    pub(super) fn repeated_arguments(self, count: usize) -> Option<Range<usize>> {
+        match (self, count) {
+            (Self::For, 3 | 4) => Some(2..count),
+            (Self::Solve, 4) | (Self::Integrate, 4 | 5) => Some(3..4),
+            _ => None,
+        }
+    }
 }

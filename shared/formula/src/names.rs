@@ -1,8 +1,10 @@
 //! The column and variable names that a job's formulas can use, and the alternative spellings that also refer to a
 //! column.
 
+use super::indexed::{IndexedValues, IndexedVariable};
 use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 /// Suffix of the variable that holds the original text of a column's cells.
 const TEXT_VIEW: &str = " as text";
@@ -37,6 +39,8 @@ pub struct NameTable {
     /// The values of the float, string and tuple constants. When a column is compared with a constant, the constant's
     /// value determines how the column is read.
     constants: HashMap<String, Scalar>,
+    /// The indexed draws, by the name before the bracket.
+    indexed: HashMap<String, IndexedVariable>,
 }
 
 fn folded(name: &str) -> String {
@@ -73,6 +77,28 @@ impl NameTable {
             self.calls.insert(name.to_owned());
         }
         self.others.insert(name.to_owned());
+    }
+
+    /// Adds an indexed draw whose elements have the type `ty`. If `variable` is `z[252]`, then `z[k]` reads that
+    /// variable, which must hold the row's counter. Without `values`, formulas can be checked but not evaluated.
+    pub fn add_indexed(&mut self, variable: &str, ty: ColumnType, values: Option<Arc<dyn IndexedValues>>) {
+        let base = variable.split('[').next().unwrap_or(variable);
+        self.indexed.insert(base.to_owned(), IndexedVariable { variable: variable.to_owned(), ty, values });
+        self.add_variable(variable);
+    }
+
+    /// Returns whether `variable` holds the counter of an indexed draw.
+    pub fn is_indexed(&self, variable: &str) -> bool {
+        self.indexed(variable).is_some()
+    }
+
+    pub(super) fn indexed(&self, variable: &str) -> Option<&IndexedVariable> {
+        self.indexed.get(variable.split_once('[')?.0).filter(|draw| draw.variable == variable)
+    }
+
+    /// Returns the variable of the indexed draw that formulas call `base`.
+    pub(super) fn indexed_variable(&self, base: &str) -> Option<&str> {
+        self.indexed.get(base).map(|draw| draw.variable.as_str())
     }
 
     /// Adds a constant. A constant that has the name of a column replaces that column's nulls.

@@ -6,11 +6,13 @@ use super::definitions::Definitions;
 use super::error::{ErrorCode, FormulaError, echo};
 use super::functions::{self, FunctionInfo};
 use super::grammar;
+use super::loop_syntax::LoopSyntax;
+use super::lowering::Lowering;
 use super::program::{Part, Program};
 use super::resolve::resolve;
 use super::scan::{self, FormulaToken, Kind};
 use super::stack::with_levels;
-use super::tree::{Tree, arity, assigns, target, walk};
+use super::tree::{Tree, arity, assigns, is_null, target, unwrapped, walk};
 use super::usage::Names;
 use evalexpr::{EvalexprError, Node, Operator, Value};
 use quipu_spec::evaluation::FormulaLimits;
@@ -32,7 +34,7 @@ pub(super) struct ParsedFormula {
     text: String,
     /// The tokens of the tree, in tree order.
     tokens: Vec<FormulaToken>,
-    /// The tokens of the original text, if user-defined functions were inlined.
+    /// The tokens of the original text, if user-defined functions were inlined, or loops or indexes rewritten.
     given: Option<Vec<FormulaToken>>,
     tree: Tree,
     names: Names,
@@ -41,6 +43,16 @@ pub(super) struct ParsedFormula {
     functions: Arc<[CustomFunction]>,
     definitions: Arc<Definitions>,
     program: OnceLock<Program>,
+    fuel_max: u64,
+}
+
+/// A call that reads an element of a variable, such as `z[k]`.
+pub(super) struct IndexCall<'t> {
+    pub(super) function: &'static FunctionInfo,
+    /// The variable's name, and the node that has it.
+    pub(super) name: &'t str,
+    pub(super) base: &'t Node,
+    pub(super) index: &'t Node,
 }
 
 impl Formula {
@@ -87,15 +99,24 @@ impl Formula {
         name: Option<&str>,
     ) -> Result<Self, FormulaError> {
         let limits = limits.effective();
-        let mut tokens = scan::scan(text, &limits)?;
+        let is_defined = |name: &str| {
+            definitions.has(name) || functions.iter().chain(definitions.modules()).any(|own| own.name() == name)
+        };
+        let syntax = LoopSyntax { is_defined: &is_defined, table: definitions.name_table(), parameters: &[] };
+        let mut tokens = syntax.scan(text, &limits)?;
         read_as_variables(text, &mut tokens, definitions.name_table().calls());
         grammar::check(text, &tokens, &limits)?;
-        let (mut tree, mut tokens, given) = match definitions.inline(text, &tokens, &limits)? {
-            None => {
+        let rewritten = syntax.rewrite(text, &tokens)?;
+        let inlined = definitions.inline(text, rewritten.as_ref().unwrap_or(&tokens), &limits)?;
+        let (mut tree, mut tokens, given) = match (inlined, rewritten) {
+            (None, Some(own)) => (build_tree(text, &scan::source(text, &own), &own, &limits)?, own, Some(tokens)),
+            (None, None) => {
                 let source = scan::source_with_quoted_names(text, &tokens);
                 (build_tree(text, source.as_deref().unwrap_or(text), &tokens, &limits)?, tokens, None)
             }
-            Some(written) => (build_tree(text, &written.text, &written.tokens, &limits)?, written.tokens, Some(tokens)),
+            (Some(written), _) => {
+                (build_tree(text, &written.text, &written.tokens, &limits)?, written.tokens, Some(tokens))
+            }
         };
         let name_warnings = resolve(text, &mut tree, &mut tokens, definitions.name_table(), name);
         let names = Names::new(&tree, &tokens);
@@ -114,6 +135,7 @@ impl Formula {
                 functions,
                 definitions: Arc::clone(definitions),
                 program: OnceLock::new(),
+                fuel_max: limits.fuel_max,
             }),
         })
     }
@@ -172,6 +194,25 @@ impl Formula {
     pub(super) fn function(&self, name: &str) -> Option<&'static FunctionInfo> {
         let is_own = self.custom_functions().iter().any(|function| function.name() == name);
         if is_own { None } else { functions::find(name) }
+    }
+
+    /// Returns the parts of `node` if it reads an element of a variable.
+    pub(super) fn index_call<'t>(&self, node: &'t Node) -> Option<IndexCall<'t>> {
+        let (Operator::FunctionIdentifier { identifier }, [list]) = (node.operator(), node.children()) else {
+            return None;
+        };
+        let (Operator::Tuple, [base, index]) = (unwrapped(list).operator(), unwrapped(list).children()) else {
+            return None;
+        };
+        let base = unwrapped(base);
+        let Operator::VariableIdentifierRead { identifier: name } = base.operator() else { return None };
+        let function = self.function(identifier).filter(|info| info.lowering == Lowering::Element)?;
+        (!is_null(base.operator())).then_some(IndexCall { function, name, base, index })
+    }
+
+    /// Returns the limit on work per row with which the formula was parsed.
+    pub(super) fn fuel_max(&self) -> u64 {
+        self.inner.fuel_max
     }
 
     /// Returns the custom functions that the formula may call.

@@ -27,7 +27,7 @@ impl Formula {
     /// Formats the formula in lines of at most `width` characters, where possible. Only whitespace changes: tokens,
     /// comments and meaning are preserved.
     pub fn layout(&self, width: usize) -> String {
-        let mut layout = Layout { text: self.text(), tokens: self.tokens(), width, out: String::new() };
+        let mut layout = Layout { text: self.text(), tokens: self.given_tokens(), width, out: String::new() };
         layout.part(0..layout.tokens.len(), 0, 0);
         let last = layout.tokens.last().map_or(0, |token| token.end);
         let comment = layout.text[last..].trim();

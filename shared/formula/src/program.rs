@@ -3,10 +3,12 @@
 //! every branch.
 
 use super::functions::FunctionInfo;
+use super::indexed::IndexedVariable;
+use super::lowering::LoopKind;
 use super::operators::{self, BinaryBody};
-use super::parse::Formula;
+use super::parse::{Formula, IndexCall};
 use super::stack::with_levels;
-use super::tree::{SpecialCall, TokenCursor, is_null, special_call, unwrapped};
+use super::tree::{LoopCall, SpecialCall, TokenCursor, is_null, special_call, unwrapped};
 use super::value::Value;
 use evalexpr::{Node, Operator};
 
@@ -44,6 +46,36 @@ pub(super) enum Part {
     Arguments(Box<[PartId]>),
     Tuple(Box<[PartId]>),
     Chain(Box<[PartId]>),
+    Loop(Box<LoopPart>),
+    Element(Box<ElementPart>),
+}
+
+pub(super) struct LoopPart {
+    pub(super) kind: LoopKind,
+    /// See [`LoopCall::id`].
+    pub(super) id: usize,
+    /// The slot of the loop's variable.
+    pub(super) variable: usize,
+    /// The arguments that are evaluated before the first step.
+    pub(super) once: Vec<PartId>,
+    /// The body or function, and then the condition if there is one.
+    pub(super) repeated: Vec<RepeatedPart>,
+    pub(super) token: TokenIndex,
+}
+
+/// An argument that each step of a loop evaluates, with the slots that it assigns.
+pub(super) struct RepeatedPart {
+    pub(super) part: PartId,
+    pub(super) assigned: Box<[usize]>,
+}
+
+/// Reads an element of the variable in `slot`, without copying the others.
+pub(super) struct ElementPart {
+    pub(super) function: &'static FunctionInfo,
+    pub(super) slot: usize,
+    pub(super) draw: Option<IndexedVariable>,
+    pub(super) index: PartId,
+    pub(super) token: TokenIndex,
 }
 
 #[derive(Clone, Copy)]
@@ -91,7 +123,7 @@ impl Program {
         self.depth
     }
 
-    /// Returns whether scalar inputs produce only scalars, apart from argument lists.
+    /// Returns whether scalar inputs produce only scalars, apart from argument lists, and nothing is repeated.
     pub(super) fn scalar_only(&self) -> bool {
         self.scalar_only
     }
@@ -138,15 +170,11 @@ impl Compiler<'_> {
                     Some(SpecialCall::Coalesce(values)) => Part::Coalesce(self.all(values)),
                     Some(SpecialCall::NullIf(parts)) => Part::NullIf(parts.map(|part| self.part(part, false))),
                     Some(SpecialCall::Try([value, otherwise])) => {
-                        let before = self.parts.len();
-                        let value = self.part(value, false);
-                        let assigned = self.parts[before..].iter().filter_map(|part| match part {
-                            Part::Assign(slot, ..) => Some(*slot),
-                            _ => None,
-                        });
-                        let assigned = assigned.collect();
+                        let (value, assigned) = self.with_assigned(value);
                         Part::Try([value, self.part(otherwise, false)], assigned)
                     }
+                    Some(SpecialCall::Loop(call)) => self.loop_part(call, token),
+                    None if let Some(call) = self.formula.index_call(node) => self.element(&call, token),
                     None => {
                         let callee = self.callee(identifier);
                         let argument =
@@ -182,6 +210,39 @@ impl Compiler<'_> {
         };
         self.parts.push(part);
         self.parts.len() - 1
+    }
+
+    /// Compiles a node, and also returns the slots that it assigns.
+    fn with_assigned(&mut self, node: &Node) -> (PartId, Box<[usize]>) {
+        let before = self.parts.len();
+        let part = self.part(node, false);
+        let assigned = self.parts[before..].iter().filter_map(|part| match part {
+            Part::Assign(slot, ..) => Some(*slot),
+            _ => None,
+        });
+        (part, assigned.collect())
+    }
+
+    fn loop_part(&mut self, call: LoopCall<'_>, token: TokenIndex) -> Part {
+        self.scalar_only = false;
+        let (mut once, mut repeated) = (Vec::new(), Vec::new());
+        for (argument, is_repeated) in call.arguments() {
+            let (part, assigned) = self.with_assigned(argument);
+            if is_repeated {
+                repeated.push(RepeatedPart { part, assigned });
+            } else {
+                once.push(part);
+            }
+        }
+        let variable = self.slot(call.variable);
+        Part::Loop(Box::new(LoopPart { kind: call.kind, id: call.id(), variable, once, repeated, token }))
+    }
+
+    fn element(&mut self, call: &IndexCall<'_>, token: TokenIndex) -> Part {
+        self.scalar_only = false;
+        let (slot, index) = (self.slot(call.name), self.part(call.index, false));
+        let draw = self.formula.definitions().name_table().indexed(call.name).cloned();
+        Part::Element(Box::new(ElementPart { function: call.function, slot, draw, index, token }))
     }
 
     /// Compiles the arguments of a function that takes an inline table. Tuple literals among the arguments become

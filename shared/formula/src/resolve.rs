@@ -274,7 +274,7 @@ impl<'a> Resolver<'a> {
                     pending.extend([yes, no]);
                 }
                 Some(SpecialCall::Coalesce(values)) => pending.extend(values),
-                Some(SpecialCall::IsNull(_)) => {}
+                Some(SpecialCall::IsNull(_) | SpecialCall::Loop(_)) => {}
                 None => {
                     let column = self.column_of(node).filter(|column| column.has_text);
                     if let Some((column, read)) = column.zip(self.named.get_mut(&ptr::from_ref(node))) {

@@ -7,9 +7,11 @@ use super::calls::describe;
 use super::custom::CustomFunction;
 use super::error::ErrorCode;
 use super::functions::FunctionInfo;
+use super::indexed::tuple_element;
+use super::loop_bounds::LoopBounds;
 use super::meter::{Meter, ValueFailure};
 use super::operators::{self, BinaryBody};
-use super::program::{Callee, Part, PartId, Program, TokenIndex};
+use super::program::{Callee, ElementPart, Part, PartId, Program, TokenIndex};
 use super::tables::{self, TableRole};
 use super::value::Value;
 use quipu_spec::evaluation::FormulaLimits;
@@ -30,6 +32,9 @@ pub(super) struct Row {
     pub(super) slots: Vec<VariableValue>,
     pub(super) meter: Meter,
     functions: Arc<[CustomFunction]>,
+    pub(super) bounds: LoopBounds,
+    /// Counts the steps of all loops, to pace the checks for cancellation.
+    pub(super) loop_steps: u32,
 }
 
 /// Why a row fails.
@@ -41,10 +46,10 @@ pub(super) enum Stop {
 }
 
 /// A value, or null.
-type Step = Result<Option<Value>, Stop>;
+pub(super) type Step = Result<Option<Value>, Stop>;
 
 /// Attaches a token's position to a failure.
-fn at<T>(token: TokenIndex, result: Result<T, ValueFailure>) -> Result<T, Stop> {
+pub(super) fn at<T>(token: TokenIndex, result: Result<T, ValueFailure>) -> Result<T, Stop> {
     result.map_err(|failure| Stop::Failed(failure, token))
 }
 
@@ -56,7 +61,13 @@ fn three_valued(is_and: bool, left: Option<bool>, right: Option<bool>) -> Option
 
 impl Row {
     pub(super) fn new(slots: Vec<VariableValue>, limits: &FormulaLimits, functions: &Arc<[CustomFunction]>) -> Self {
-        Self { slots, meter: Meter::new(limits), functions: Arc::clone(functions) }
+        Self {
+            slots,
+            meter: Meter::new(limits),
+            functions: Arc::clone(functions),
+            bounds: LoopBounds::default(),
+            loop_steps: 0,
+        }
     }
 
     /// Evaluates one node of the program. Operands are evaluated left to right, even after one of them is null. A
@@ -85,6 +96,8 @@ impl Row {
             Part::Arguments(elements) => self.all(program, elements),
             Part::Tuple(elements) => self.tuple(program, elements),
             Part::Chain(statements) => self.chain(program, statements),
+            Part::Loop(part) => self.run_loop(program, part),
+            Part::Element(part) => self.element(program, part),
         }
     }
 
@@ -181,8 +194,19 @@ impl Row {
         Ok(if at(None, operators::equality(one, &other))? { None } else { value })
     }
 
-    /// Evaluates `try`. If `value` fails, its assignments are undone.
-    fn attempt(&mut self, program: &Program, [value, otherwise]: [PartId; 2], assigned: &[usize]) -> Step {
+    fn element(&mut self, program: &Program, part: &ElementPart) -> Step {
+        let index = self.value(program, part.index)?;
+        let element = match (&self.slots[part.slot], index, &part.draw) {
+            (VariableValue::Unknown, ..) => return Err(Stop::UnknownVariable(part.slot)),
+            (VariableValue::Null, ..) | (_, None, _) => return Ok(None),
+            (VariableValue::Value(Value::Int(counter)), Some(index), Some(draw)) => draw.element(*counter, &index),
+            (VariableValue::Value(tuple), Some(index), _) => tuple_element(part.function, tuple, &index, &self.meter),
+        };
+        Ok(Some(at(part.token, element)?).filter(|value| *value != Value::Empty))
+    }
+
+    /// Returns a copy of each of the `assigned` slots.
+    pub(super) fn saved(&self, assigned: &[usize]) -> Result<Vec<(usize, VariableValue)>, Stop> {
         let mut before = Vec::with_capacity(assigned.len());
         for slot in assigned {
             let held = self.slots.get(*slot).cloned().unwrap_or_default();
@@ -191,6 +215,12 @@ impl Row {
             }
             before.push((*slot, held));
         }
+        Ok(before)
+    }
+
+    /// Evaluates `try`. If `value` fails, its assignments are undone.
+    fn attempt(&mut self, program: &Program, [value, otherwise]: [PartId; 2], assigned: &[usize]) -> Step {
+        let before = self.saved(assigned)?;
         match self.value(program, value) {
             Err(Stop::Failed(failure, _)) if failure.depends_on_values() => {
                 for (slot, held) in before {

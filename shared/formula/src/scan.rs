@@ -4,7 +4,7 @@
 
 use super::error::{ErrorCode, FormulaError, echo};
 use super::tree::NULL;
-use quipu_kernel::syntax::leading_quoted;
+use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_name_char, leading_quoted};
 use quipu_spec::evaluation::FormulaLimits;
 
 /// The first character of the identifier that encodes a backtick-quoted name. User-written formulas can contain this
@@ -27,9 +27,12 @@ pub(super) fn quoted_name(identifier: &str) -> Option<String> {
 /// Rebuilds the formula's text for evalexpr, with backtick-quoted names in their escaped form. Returns `None` if no
 /// name is quoted, in which case `text` can be parsed as it is.
 pub(super) fn source_with_quoted_names(text: &str, tokens: &[FormulaToken]) -> Option<String> {
-    let words =
-        tokens.iter().map(|token| if token.name.is_empty() { &text[token.start..token.end] } else { &token.name });
-    tokens.iter().any(|token| token.name.starts_with(QUOTED_MARK)).then(|| words.collect::<Vec<_>>().join(" "))
+    tokens.iter().any(|token| token.name.starts_with(QUOTED_MARK)).then(|| source(text, tokens))
+}
+
+/// Returns the text in which evalexpr finds `tokens`.
+pub(super) fn source(text: &str, tokens: &[FormulaToken]) -> String {
+    tokens.iter().map(|token| token.spelling(text)).collect::<Vec<_>>().join(" ")
 }
 
 /// Kinds of tokens.
@@ -118,6 +121,19 @@ pub(super) struct FormulaToken {
     pub(super) inside: Option<InlinedSpan>,
 }
 
+impl FormulaToken {
+    /// Returns the token as evalexpr must read it. The brackets of an index are parentheses and a comma.
+    pub(super) fn spelling<'a>(&'a self, text: &'a str) -> &'a str {
+        match self.kind {
+            Kind::Name | Kind::Target | Kind::Function => &self.name,
+            Kind::Open => "(",
+            Kind::Close => ")",
+            Kind::Comma => ",",
+            _ => text.get(self.start..self.end).unwrap_or_default(),
+        }
+    }
+}
+
 /// A byte span in a definition's text.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct InlinedSpan {
@@ -146,18 +162,59 @@ struct Lexeme {
 
 /// Tokenises a formula. Fails at the first invalid character, or at a limit.
 pub(super) fn scan(text: &str, limits: &FormulaLimits) -> Result<Vec<FormulaToken>, FormulaError> {
+    scan_indexes(text, limits, &|_, _| false)
+}
+
+/// Decides whether a `[` begins an index, from the name before it and the whole word, such as `z` and `z[k]`.
+type IsIndex<'a> = &'a dyn Fn(&str, &str) -> bool;
+
+/// Like [`scan`], but the brackets of an index are parentheses.
+pub(super) fn scan_indexes(
+    text: &str,
+    limits: &FormulaLimits,
+    is_index: IsIndex<'_>,
+) -> Result<Vec<FormulaToken>, FormulaError> {
     super::limits::check_bytes(limits, text)?;
-    join(text, &lexemes(text)?, limits)
+    join(text, &lexemes(text, is_index)?, limits)
+}
+
+/// Returns the word at the start of `text`, without the `]` of enclosing indexes.
+fn leading_word(text: &str) -> &str {
+    let text = &text[..text.floor_char_boundary(VARIABLE_BYTES_MAX)];
+    let mut open = 0;
+    let is_end = |letter: char| {
+        open += i32::from(letter == '[') - i32::from(letter == ']');
+        open < 0 || !is_name_char(letter)
+    };
+    &text[..text.find(is_end).unwrap_or(text.len())]
 }
 
 /// Splits the text into words, strings and symbols. Comments are dropped. As in evalexpr, a comment inside a word does
 /// not split the word.
-fn lexemes(text: &str) -> Result<Vec<Lexeme>, FormulaError> {
+fn lexemes(text: &str, is_index: IsIndex<'_>) -> Result<Vec<Lexeme>, FormulaError> {
     let mut found: Vec<Lexeme> = Vec::new();
     let mut rest = text.char_indices().peekable();
+    // The number of open indexes, and the end of the last name that has brackets as letters.
+    let (mut indexes, mut name_end) = (0_usize, 0);
     while let Some((start, character)) = rest.next() {
         let end = start + character.len_utf8();
         match character {
+            '[' if start >= name_end
+                && let Some(Lexeme { kind: LexemeKind::Word(base), start: first, end: last }) = found.last_mut() =>
+            {
+                let word = leading_word(&text[*first..]);
+                if base.len() < word.len() && is_index(base, word) {
+                    indexes += 1;
+                    found.push(Lexeme { kind: LexemeKind::Sign('('), start, end });
+                } else {
+                    base.push(character);
+                    (*last, name_end) = (end, start + leading_word(&text[start..]).len());
+                }
+            }
+            ']' if start >= name_end && indexes > 0 => {
+                indexes -= 1;
+                found.push(Lexeme { kind: LexemeKind::Sign(')'), start, end });
+            }
             '"' => {
                 let end = string_end(text, start)?;
                 while rest.next_if(|&(at, _)| at < end).is_some() {}

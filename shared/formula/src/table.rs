@@ -6,12 +6,15 @@ use super::dates;
 use super::decimals;
 use super::error::ErrorCode::{
     ArgumentOutOfRange, DecimalOverflow, DivisionByZero, IntOverflow, ShiftOutOfRange, SubstringOutOfRange,
-    UnreadableText,
+    TooMuchWork, UnreadableText,
 };
 use super::functions::{FunctionBody, FunctionInfo, function};
+use super::indexed;
 use super::json;
 use super::layout;
-use super::lowering::{Lowering, SpecialForm, TextKernel};
+use super::loop_row;
+use super::loop_syntax::ELEMENT;
+use super::lowering::{LoopKind, Lowering, SpecialForm, TextKernel};
 use super::numbers;
 use super::patterns;
 use super::tables;
@@ -416,6 +419,43 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         ("try(int(\"n/a\"), -1)", "-1"),
     )
     .with_nulls("the result is null if the chosen value is null"),
+    function(
+        "for",
+        "k: name, steps: int, body: any, condition: boolean = true -> int",
+        Lowering::Special(SpecialForm::Loop(LoopKind::For)),
+        FunctionBody::General(loop_row::malformed),
+        "evaluates `body` for `k` from 0 while `condition` holds, at most `steps` times; gives the number of steps run",
+        ("(s = 0; for(k, 5, s += k); s)", "10"),
+    )
+    .with_nulls("a null condition makes the result null, and every variable that `body` assigns")
+    .fails(&[TooMuchWork]),
+    function(
+        "solve",
+        "x: name, lo: number, hi: number, f: number -> float",
+        Lowering::Special(SpecialForm::Loop(LoopKind::Solve)),
+        FunctionBody::General(loop_row::malformed),
+        "an `x` between `lo` and `hi` at which `f` changes sign",
+        ("solve(x, 0, 5, x * x - 9)", "3.0"),
+    )
+    .fails(&[ArgumentOutOfRange, TooMuchWork]),
+    function(
+        "integrate",
+        "x: name, lo: number, hi: number, f: number, panels: int = 1 -> float",
+        Lowering::Special(SpecialForm::Loop(LoopKind::Integrate)),
+        FunctionBody::General(loop_row::malformed),
+        "the integral of `f` over `x`, by a Gauss-Legendre rule with 32 points in each panel",
+        ("round(integrate(x, 0, 3, x * x), 12)", "9.0"),
+    )
+    .fails(&[ArgumentOutOfRange, TooMuchWork]),
+    function(
+        ELEMENT,
+        "values: tuple, index: int -> any",
+        Lowering::Element,
+        FunctionBody::General(indexed::element),
+        "an element of a tuple or of an indexed draw, counted from 0; in a formula with a loop, also `values[index]`",
+        ("element((4, 5, 6), 1)", "5"),
+    )
+    .fails(&[ArgumentOutOfRange]),
     function(
         "math::abs",
         "x: number -> number",

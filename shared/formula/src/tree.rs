@@ -2,7 +2,7 @@
 //! and recognises special forms such as `if`.
 
 use super::functions::special_form;
-use super::lowering::SpecialForm;
+use super::lowering::{LoopKind, SpecialForm};
 use super::scan::{FormulaToken, Kind};
 use evalexpr::{Node, Operator};
 use quipu_kernel::compare::Comparison;
@@ -141,6 +141,62 @@ pub(super) enum SpecialCall<'t> {
     NullIf([&'t Node; 2]),
     /// `try`: an expression, and the fallback that is evaluated if the expression fails.
     Try([&'t Node; 2]),
+    Loop(LoopCall<'t>),
+}
+
+/// The prefix of the name that declares a loop's variable. A user-defined function that hides a loop has no such
+/// argument.
+pub(super) const DECLARATION_MARK: char = '\u{3}';
+
+/// A call of `for`, `solve` or `integrate` with a valid number of arguments.
+#[derive(Clone, Copy)]
+pub(super) struct LoopCall<'t> {
+    pub(super) kind: LoopKind,
+    pub(super) variable: &'t str,
+    arguments: &'t [Node],
+}
+
+impl<'t> LoopCall<'t> {
+    fn new(kind: LoopKind, arguments: &'t [Node]) -> Option<Self> {
+        kind.repeated_arguments(arguments.len())?;
+        let Operator::VariableIdentifierRead { identifier } = unwrapped(&arguments[0]).operator() else { return None };
+        Some(Self { kind, variable: identifier.strip_prefix(DECLARATION_MARK)?, arguments })
+    }
+
+    /// Identifies the loop within its formula.
+    pub(super) fn id(self) -> usize {
+        self.arguments.as_ptr().addr()
+    }
+
+    pub(super) fn declaration(self) -> &'t Node {
+        &self.arguments[0]
+    }
+
+    /// Returns the arguments after the declaration in source order, each with whether every step evaluates it.
+    pub(super) fn arguments(self) -> impl DoubleEndedIterator<Item = (&'t Node, bool)> {
+        let repeated = self.kind.repeated_arguments(self.arguments.len()).unwrap_or_default();
+        self.arguments.iter().enumerate().skip(1).map(move |(index, node)| (node, repeated.contains(&index)))
+    }
+
+    /// Returns the arguments that are evaluated before the first step.
+    pub(super) fn evaluated_once(self) -> impl DoubleEndedIterator<Item = &'t Node> {
+        self.arguments().filter_map(|(node, is_repeated)| (!is_repeated).then_some(node))
+    }
+
+    /// Returns the body or function, and then the condition if there is one.
+    pub(super) fn repeated(self) -> &'t [Node] {
+        &self.arguments[self.kind.repeated_arguments(self.arguments.len()).unwrap_or_default()]
+    }
+
+    /// Returns the number of steps or panels.
+    pub(super) fn count(self) -> Option<&'t Node> {
+        self.arguments.get(if self.kind == LoopKind::For { 1 } else { 4 })
+    }
+}
+
+/// Returns a node and all nodes below it.
+pub(super) fn nodes_of(node: &Node) -> impl Iterator<Item = &Node> {
+    [node].into_iter().chain(node.iter())
 }
 
 /// Strips the parentheses around a node.
@@ -168,6 +224,7 @@ pub(super) fn special_call(node: &Node) -> Option<SpecialCall<'_>> {
         (SpecialForm::Coalesce, [_, _, ..]) => Some(SpecialCall::Coalesce(arguments)),
         (SpecialForm::NullIf, [value, other]) => Some(SpecialCall::NullIf([value, other])),
         (SpecialForm::Try, [value, otherwise]) => Some(SpecialCall::Try([value, otherwise])),
+        (SpecialForm::Loop(kind), _) => LoopCall::new(kind, arguments).map(SpecialCall::Loop),
         _ => None,
     }
 }

@@ -8,14 +8,14 @@ use super::decimals;
 use super::error::{ErrorCode, FormulaError, echo};
 use super::functions;
 use super::inlining::plain_name;
-use super::lowering::Lowering;
+use super::lowering::{LoopKind, Lowering};
 use super::meter::ValueFailure;
 use super::notation;
-use super::parse::Formula;
+use super::parse::{Formula, IndexCall};
 use super::scan;
 use super::stack::with_levels;
 use super::tables::TableRole;
-use super::tree::{SpecialCall, TokenCursor, is_null, special_call, target, unwrapped};
+use super::tree::{LoopCall, SpecialCall, TokenCursor, is_null, nodes_of, special_call, target, unwrapped};
 use super::value;
 use evalexpr::{Node, Operator, Value};
 use quipu_spec::job::ColumnType;
@@ -333,7 +333,7 @@ impl<'a> Findings<'a> {
         match (operator, node.children()) {
             (Operator::Const { value }, _) => Types::from_value(value),
             (operator, _) if is_null(operator) => Types::NONE,
-            (Operator::VariableIdentifierRead { identifier }, _) => self.held(identifier).unwrap_or(Types::ANY),
+            (Operator::VariableIdentifierRead { identifier }, _) => self.read(identifier),
             (Operator::FunctionIdentifier { identifier }, [argument]) => {
                 let token = self.cursor.take(operator);
                 match special_call(node) {
@@ -352,6 +352,8 @@ impl<'a> Findings<'a> {
                         first
                     }
                     Some(SpecialCall::Try([value, otherwise])) => self.branch(value) | self.branch(otherwise),
+                    Some(SpecialCall::Loop(call)) => self.visit_loop(call, token),
+                    None if let Some(call) = self.formula.index_call(node) => self.element(&call, token),
                     None => self.call(identifier, argument, token),
                 }
             }
@@ -428,6 +430,66 @@ impl<'a> Findings<'a> {
         }
     }
 
+    fn visit_loop(&mut self, call: LoopCall<'a>, token: Option<usize>) -> Types {
+        let result = if call.kind == LoopKind::For { Types::INT } else { Types::FLOAT };
+        self.assigned.insert(call.variable, result);
+        for (index, (argument, is_repeated)) in call.arguments().enumerate() {
+            let given = if is_repeated { self.repeated(argument) } else { self.visit(argument) };
+            let wanted = match (call.kind, index) {
+                (LoopKind::For, 1) => Types::ANY,
+                (LoopKind::For, 2) => Types::BOOLEAN,
+                _ => Types::NUMBER,
+            };
+            self.want(call.kind.name(), wanted, given, token);
+        }
+        result
+    }
+
+    /// Checks an argument that each step of a loop evaluates. Earlier variables keep their types, and new ones end with
+    /// the step.
+    fn repeated(&mut self, node: &'a Node) -> Types {
+        for name in nodes_of(node).filter_map(target) {
+            // A variable that begins as null may have any type from the second step on.
+            if let Some(types @ &mut Types::NONE) = self.assigned.get_mut(name) {
+                *types = Types::ANY;
+            }
+        }
+        let before = self.assigned.clone();
+        let types = self.branch(node);
+        self.assigned = before;
+        types
+    }
+
+    fn element(&mut self, call: &IndexCall<'a>, token: Option<usize>) -> Types {
+        let index = self.visit(call.index);
+        self.want("an index", Types::INT, index, token);
+        if let Some(draw) = self.formula.definitions().name_table().indexed(call.name) {
+            return Types::from_column(Some(draw.ty));
+        }
+        if let Some(held) = self.held(call.name).filter(|held| held.is_never(Types::TUPLE)) {
+            let (name, held) = (echo(plain_name(call.name)), held.describe());
+            self.fail(token, format!("{name} is {held}, but only a tuple or an indexed draw has elements"));
+        }
+        Types::ANY
+    }
+
+    fn read(&mut self, name: &str) -> Types {
+        self.refuse_indexed(name);
+        self.held(name).unwrap_or(Types::ANY)
+    }
+
+    /// Reports an indexed draw that is read without an index, or assigned.
+    fn refuse_indexed(&mut self, name: &str) {
+        if self.formula.definitions().name_table().is_indexed(name) {
+            let token = self.formula.token_named(&[scan::Kind::Name, scan::Kind::Target], name);
+            let base = echo(name.split('[').next().unwrap_or(name));
+            self.fail(
+                token,
+                format!("{base} is an indexed draw: a formula can only read its elements, as in {base}[0]"),
+            );
+        }
+    }
+
     /// Checks a node that only some rows evaluate.
     fn branch(&mut self, node: &'a Node) -> Types {
         self.branches += 1;
@@ -455,6 +517,7 @@ impl<'a> Findings<'a> {
     }
 
     fn assign(&mut self, name: &'a str, operator: &Operator, right: Types, token: Option<usize>) {
+        self.refuse_indexed(name);
         let held = self.held(name);
         if *operator == Operator::DivAssign {
             self.note_division(held.unwrap_or(Types::ANY), right, token);
@@ -466,8 +529,10 @@ impl<'a> Findings<'a> {
         if let Some(held) = held
             && value.is_never(held)
         {
+            let is_sum = self.formula.names().has_loops && (held, value) == (Types::INT, Types::FLOAT);
+            let remedy = if is_sum { "begin with a float, such as 0.0" } else { "use another name" };
             let message = format!(
-                "{} holds {} and cannot be assigned {}: use another name",
+                "{} holds {} and cannot be assigned {}: {remedy}",
                 echo(plain_name(name)),
                 held.describe(),
                 value.describe()
@@ -625,6 +690,7 @@ impl<'a> Findings<'a> {
         let first = first.unwrap_or(given);
         match info {
             _ if otherwise.is_some() => found,
+            Some(info) if info.lowering == Lowering::Element => Types::ANY,
             Some(info) if info.result.is_some() => Types::from_column(info.result),
             // The result's type follows the first argument: a date, timestamp or decimal keeps its type, and an int or
             // float gives a float.

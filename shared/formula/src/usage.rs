@@ -24,6 +24,7 @@ pub(super) struct Names {
     pub(super) assigned: Vec<String>,
     /// Functions, in the order of first mention.
     pub(super) functions: Vec<String>,
+    pub(super) has_loops: bool,
 }
 
 impl Names {
@@ -33,6 +34,8 @@ impl Names {
         enum Step<'t> {
             Enter(&'t Node),
             Leave(&'t Node),
+            /// Assigns the variable of a loop.
+            Declare(&'t str),
             BeginBranch,
             EndBranch,
             /// Starts an expression that may be null without making the row null.
@@ -90,6 +93,14 @@ impl Names {
                             steps.extend(branch(no));
                             steps.extend(branch(yes));
                             steps.push(Step::Enter(condition));
+                        }
+                        (_, _, Some(SpecialCall::Loop(call))) => {
+                            for argument in call.repeated().iter().rev() {
+                                steps.push(Step::DropOne);
+                                steps.extend(branch(argument));
+                            }
+                            steps.push(Step::Declare(call.variable));
+                            steps.extend(call.evaluated_once().rev().map(Step::Enter));
                         }
                         (_, _, Some(SpecialCall::IsNull(value))) => steps.extend(nullable(value)),
                         (_, _, Some(SpecialCall::NullIf([value, other]))) => {
@@ -156,6 +167,12 @@ impl Names {
                             surely.push(target);
                         }
                     }
+                }
+                Step::Declare(variable) => {
+                    names.has_loops = true;
+                    note(&mut names.slots, variable);
+                    note(&mut names.assigned, variable);
+                    surely.push(variable);
                 }
                 Step::BeginNullable => nullable_depth += 1,
                 Step::EndNullable => nullable_depth -= 1,

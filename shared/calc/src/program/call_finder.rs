@@ -200,7 +200,7 @@ impl<'a> Finder<'a> {
                 let columns = if let JobKind::Map { schema, .. } = &spec.kind { &schema.columns[..] } else { &[] };
                 let computed = self.named.keys().copied().filter(|name| !spec.lets.contains_key(*name));
                 let inputs = columns.iter().map(|column| column.variable.as_str()).chain(generated(spec));
-                keys.extend(inputs.chain(computed).map(String::from));
+                keys.extend(inputs.filter(|name| !table.is_indexed(name)).chain(computed).map(String::from));
             }
             if !spec.reduces() {
                 let dropped = BTreeSet::from_iter(spec.drop.iter().filter_map(|name| variable_named(spec, name)));

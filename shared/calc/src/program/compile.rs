@@ -232,9 +232,11 @@ impl JobProgram {
                 job.take_formulas(formula, name, None, tier)?;
             }
             JobKind::Sample { formula, name, rows, seed, draws, correlations, method } => {
-                let source = SampleSource::new(draws, *rows, *seed)
+                let draws = &job.with_fixed_elements(draws, correlations)?;
+                let source = SampleSource::with_indexed(draws, &job.element_counts(), *rows, *seed)
                     .and_then(|source| source.spread(*method).correlate(correlations))
                     .map_err(|error| refuse(Code::BadDraw)(&error))?;
+                job.take_elements(&source);
                 if *method == SampleMethod::Latin {
                     job.draw_notes.extend(latin_warning(&source));
                 }
@@ -247,6 +249,7 @@ impl JobProgram {
             }
             JobKind::Map { formula, condition, name, schema, .. } => {
                 check_schema(schema).map_err(|error| refuse(Code::BadSchema)(&error))?;
+                job.take_row_elements()?;
                 job.variables = schema.columns.iter().map(|column| (column.variable.clone(), column.ty)).collect();
                 let nested =
                     nested_variables(schema, spec.formulas()).map_err(|error| refuse(Code::BadSchema)(&error))?;
@@ -336,6 +339,7 @@ impl JobProgram {
             && spec.draws.is_none()
             && spec.drop.is_empty()
             && spec.rename.is_empty()
+            && (spec.reduces() || !self.has_counters())
             && !reads_row_number(&spec);
         if !(is_one && is_plain) || spec.reductions.iter().any(|reduction| reduction.takes_two()) {
             return self.take_sheet((name, text), condition, tier);

@@ -206,6 +206,11 @@ impl ParsedDraw {
 }
 
 impl DependentDraw {
+    /// Returns the draw `name` with literal parameters, if all parameters are constant.
+    pub(super) fn fixed(&self, name: &str) -> Option<Draw> {
+        self.sampler.fixed(name)
+    }
+
     /// Returns whether the draw can make a row fail.
     pub(super) fn can_fail(&self) -> bool {
         !self.plans.is_empty()

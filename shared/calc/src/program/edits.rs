@@ -90,11 +90,12 @@ impl JobProgram {
     /// Applies `drop` and `rename` to the layout of a row output. If no computed column remains, the formula `witness`
     /// is evaluated instead, to determine which rows are output.
     pub(super) fn edited(&self, layout: OutputLayout, witness: usize) -> Result<OutputLayout, CompileError> {
-        if self.spec.reduces() || (self.spec.drop.is_empty() && self.spec.rename.is_empty()) {
+        if self.spec.reduces() || (self.spec.drop.is_empty() && self.spec.rename.is_empty() && !self.has_counters()) {
             return Ok(layout);
         }
         let names = self.output_names(&layout);
         let ColumnEdits { mut kept, mut new_names } = self.column_edits(&names)?;
+        kept.retain(|index| !self.definitions.name_table().is_indexed(names[*index]));
         let inner = self.inner_values(&layout, &names);
         let layout = layout.with_names(&new_names);
         new_names.retain(|index, _| matches!(layout.cells()[*index], OutputCell::Input(_)));

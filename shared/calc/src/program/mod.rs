@@ -7,6 +7,7 @@ mod compile;
 mod copying;
 mod draws;
 mod edits;
+mod elements;
 mod filter;
 mod fingerprint;
 mod formula_program;

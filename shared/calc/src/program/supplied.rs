@@ -62,7 +62,8 @@ enum Supplier {
         parsed: Box<ParsedDraw>,
         compiled: OnceLock<Arc<DependentDraw>>,
     },
-    RowNumber,
+    /// The row's number, counted from this one.
+    RowNumber(i64),
     /// A total that is null.
     Null,
 }
@@ -97,7 +98,7 @@ impl Supplies {
             supplies.add(name.clone(), Vec::new(), *ty, Supplier::Null);
         }
         if reads_row_number(spec) {
-            supplies.add(ROW_NUMBER.into(), Vec::new(), ColumnType::Int, Supplier::RowNumber);
+            supplies.add(ROW_NUMBER.into(), Vec::new(), ColumnType::Int, Supplier::RowNumber(1));
         }
         for (index, (name, lookup)) in spec.lookups.iter().enumerate() {
             supplies
@@ -125,6 +126,10 @@ impl Supplies {
         source(&drawn.variables[..])?;
         let mut parser = ParameterParser::new(job);
         for (index, draw) in drawn.variables.iter().enumerate() {
+            if job.definitions.name_table().is_indexed(&draw.name) {
+                self.add(draw.name.clone(), Vec::new(), ColumnType::Int, Supplier::RowNumber(0));
+                continue;
+            }
             let source = Box::new(source(std::slice::from_ref(draw))?);
             let name = if draw.formula.is_some() { drawn_name(&draw.name) } else { draw.name.clone() };
             self.formulas.extend(draw.formula.clone().map(|formula| (draw.name.clone(), formula)));
@@ -335,13 +340,13 @@ impl SupplyRun {
                 valid.for_each(|state| *state = RowState::Null);
                 (out.column, _) = column_of_values(supplied.ty, &mut std::iter::repeat_n(Scalar::Empty, read.len));
             }
-            Supplier::RowNumber => {
+            Supplier::RowNumber(start) => {
                 // Unreadable rows also get a row number.
                 out.states
                     .iter_mut()
                     .filter(|state| **state == RowState::Null)
                     .for_each(|state| *state = RowState::Valid);
-                let first = read.first_row as i64 + 1;
+                let first = read.first_row as i64 + start;
                 out.column = Column::Int(match offsets {
                     Some(offsets) => offsets.iter().map(|offset| first + i64::from(*offset)).collect(),
                     None => (first..first + read.len as i64).collect(),

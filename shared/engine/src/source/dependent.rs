@@ -5,7 +5,7 @@ use super::error::{DistributionError, SourceError};
 use super::inversion::{Inversion, Variate};
 use super::parameters::{DrawNumber, check_signature, with_parameters};
 use quipu_spec::block::{Column, RowState, Values};
-use quipu_spec::job::{ColumnType, DependentDistribution, DrawFamily, Scalar};
+use quipu_spec::job::{ColumnType, DependentDistribution, Draw, DrawFamily, Scalar};
 
 /// Cumulative probabilities are cached once this many consecutive rows have had the same distribution parameters.
 const REPEATS_MIN: usize = 32;
@@ -63,6 +63,15 @@ impl DependentSampler {
             sampler.folded = Some(sampler.inversion(&sampler.constants).map_err(fail)?);
         }
         Ok(sampler)
+    }
+
+    /// Returns the draw `name` with literal parameters, if all parameters are constant.
+    pub fn fixed(&self, name: &str) -> Option<Draw> {
+        let bounds = usize::from(self.has_bounds[0]) + usize::from(self.has_bounds[1]);
+        let (parameters, limits) = self.constants.split_at(self.constants.len() - bounds);
+        let distribution = with_parameters(self.family, parameters).ok()?;
+        let [lo, hi] = DrawNumber::bounds(limits, self.has_bounds).ok()?;
+        self.varying.is_empty().then(|| Draw { name: name.to_owned(), distribution, lo, hi, formula: None })
     }
 
     /// Returns the estimated nanoseconds per row, excluding the evaluation of the parameter formulas.

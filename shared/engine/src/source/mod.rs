@@ -9,6 +9,7 @@ mod correlation;
 mod dependent;
 mod draw;
 mod error;
+mod indexed;
 mod inversion;
 mod odds_table;
 mod parameters;

@@ -17,6 +17,7 @@
 
 use super::correlation::{Mixture, words_of_scores};
 use super::error::{DistributionError, SourceError};
+use super::indexed::{DrawElements, ELEMENTS_MAX};
 use super::parameters::{DrawNumber, bounds, check, only_value};
 use super::philox::Stream;
 use super::quantile::{Bounds, Quantile, Tail, Truncation};
@@ -24,9 +25,11 @@ use super::spread::Spread;
 use super::text::{LIST_LEN_MAX, check_names};
 use super::{DRAWS_MAX, ROWS_MAX, RowSource, begin_block, booleans, codes, floats, ints, list_column, longest_text};
 use multiversion::multiversion;
+use quipu_formula::IndexedValues;
 use quipu_kernel::math::{Function1, normal};
 use quipu_spec::block::{Block, Column};
 use quipu_spec::job::{ColumnType, Correlation, Distribution, Draw, DrawFamily, SampleMethod};
+use std::sync::Arc;
 
 /// The number of random words that are generated in one batch. A batch fits in the L1 cache.
 const CHUNK: usize = 512;
@@ -42,7 +45,8 @@ pub struct SampleSource {
     variables: Vec<String>,
     types: Vec<ColumnType>,
     draws: Vec<Variable>,
-    /// The generator of random words for each variable, in alphabetical order of the variables' names.
+    /// The generator of random words for each variable, in alphabetical order of the variables' names, and then for
+    /// each element of an indexed draw.
     spreads: Vec<Spread>,
     mixture: Mixture,
     rows: u64,
@@ -55,6 +59,8 @@ struct Variable {
     rank: usize,
     stream: Stream,
     sampler: Sampler,
+    /// For an indexed draw, the type of its elements and the stream of each.
+    elements: Option<(ColumnType, Vec<Stream>)>,
 }
 
 /// The sampler of a distribution, with its precomputed state.
@@ -165,6 +171,30 @@ impl Sampler {
         }
         DrawNumber::Float(out[0])
     }
+
+    /// Returns whether [`Self::invert`] supports this sampler.
+    pub(super) fn inverts_words(&self) -> bool {
+        matches!(self, Self::Uniform { .. } | Self::Normal { .. } | Self::Float(..))
+    }
+
+    /// Converts random words to floats.
+    pub(super) fn invert(&self, words: &[u64], out: &mut [f64]) {
+        for (words, out) in words.chunks(CHUNK).zip(out.chunks_mut(CHUNK)) {
+            match self {
+                Self::Uniform { a, b } => uniform(words, out, *a, *b),
+                Self::Normal { mean, sd } => normal::quantiles(words, out, *mean, *sd),
+                Self::Float(quantile, truncation) => quantiles(words, out, quantile, truncation),
+                _ => unreachable!("the caller has checked `inverts_words`"),
+            }
+        }
+    }
+
+    /// Returns `len` independent draws from `first_row` on.
+    pub(super) fn column(&self, stream: Stream, spread: &Spread, first_row: u64, len: usize) -> Column {
+        let mut column = Column::Float(Vec::new());
+        fill(self, stream, Words { spread, scores: None, first_row }, len, &mut column);
+        column
+    }
 }
 
 impl SampleSource {
@@ -194,7 +224,7 @@ impl SampleSource {
             }
             types.push(ty);
             let rank = names.binary_search(&&draw.name).unwrap_or_default();
-            samplers.push(Variable { rank, stream: Stream::new(seed, &draw.name), sampler });
+            samplers.push(Variable { rank, stream: Stream::new(seed, &draw.name), sampler, elements: None });
         }
         let source = Self { variables, types, draws: samplers, spreads: Vec::new(), mixture: Mixture::default(), rows };
         Ok(source.spread(SampleMethod::Random))
@@ -204,10 +234,63 @@ impl SampleSource {
     #[must_use]
     pub fn spread(mut self, method: SampleMethod) -> Self {
         let mut streams: Vec<(usize, Stream)> = self.draws.iter().map(|draw| (draw.rank, draw.stream)).collect();
+        let elements = self.indexed().into_iter().flat_map(|(_, _, elements)| elements.iter().copied());
+        streams.extend((self.draws.len()..).zip(elements));
         streams.sort_unstable_by_key(|(rank, _)| *rank);
         let streams: Vec<Stream> = streams.into_iter().map(|(_, stream)| stream).collect();
         self.spreads = Spread::for_streams(method, self.rows, &streams);
         self
+    }
+
+    /// Like [`Self::new`], but `counts` names the draws that are indexed, with their numbers of elements. The column of
+    /// such a draw holds the counter from which [`Self::elements`] computes them.
+    ///
+    /// # Errors
+    /// As [`Self::new`], and for too many elements or a distribution that cannot be indexed.
+    pub fn with_indexed(draws: &[Draw], counts: &[(&str, usize)], rows: u64, seed: u64) -> Result<Self, SourceError> {
+        let total = counts.iter().fold(0_usize, |total, (_, count)| total.saturating_add(*count));
+        if total > ELEMENTS_MAX {
+            return Err(SourceError::TooMany {
+                what: "elements of indexed draws",
+                found: total.to_string(),
+                max: ELEMENTS_MAX as u64,
+            });
+        }
+        let mut source = Self::new(draws, rows, seed)?;
+        for ((draw, variable), ty) in draws.iter().zip(&mut source.draws).zip(&mut source.types) {
+            let Some((name, count)) = counts.iter().find(|(name, _)| *name == draw.name) else { continue };
+            if *ty == ColumnType::String || matches!(draw.distribution, Distribution::Dependent(_)) {
+                let problem =
+                    "an indexed draw needs a distribution of numbers or booleans with fixed parameters".into();
+                return Err(SourceError::Draw { input: draw.name.clone(), problem });
+            }
+            let base = name.split('[').next().unwrap_or(name);
+            let streams = (0..*count).map(|index| Stream::new(seed, &format!("{base}[{index}]")));
+            variable.elements = Some((std::mem::replace(ty, ColumnType::Int), streams.collect()));
+        }
+        Ok(source.spread(SampleMethod::Random))
+    }
+
+    /// Returns the column, the element type and the streams of each indexed draw, in alphabetical order.
+    fn indexed(&self) -> Vec<(usize, ColumnType, &[Stream])> {
+        let draws = self.draws.iter().enumerate();
+        let mut indexed = Vec::from_iter(
+            draws.filter_map(|(column, draw)| draw.elements.as_ref().map(|(ty, own)| (column, *ty, &own[..]))),
+        );
+        indexed.sort_unstable_by_key(|(column, ..)| self.draws[*column].rank);
+        indexed
+    }
+
+    /// Returns the name, the element type and the elements of each indexed draw.
+    pub fn elements(&self) -> Vec<(&str, ColumnType, Arc<dyn IndexedValues>)> {
+        let (mut spreads, mut all) = (self.spreads[self.draws.len()..].iter().cloned(), Vec::new());
+        for (column, ty, streams) in self.indexed() {
+            let elements = streams.iter().copied().zip(&mut spreads).collect();
+            let values: Arc<dyn IndexedValues> =
+                Arc::new(DrawElements { sampler: self.draws[column].sampler.clone(), elements });
+            all.push((self.variables[column].as_str(), ty, values));
+        }
+        all
     }
 
     /// Adds correlations between the draws.
@@ -255,6 +338,12 @@ impl RowSource for SampleSource {
         begin_block(block, self.draws.len(), first_row, len);
         let scores = self.mixture.scores(&self.spreads, first_row, len);
         for (draw, column) in self.draws.iter().zip(&mut block.columns) {
+            if draw.elements.is_some() {
+                let counters = ints(column);
+                counters.clear();
+                counters.extend((first_row..first_row + len as u64).map(u64::cast_signed));
+                continue;
+            }
             let scores = scores.get(&draw.rank).map(Vec::as_slice);
             if let (Sampler::Normal { mean, sd }, Some(scores)) = (&draw.sampler, scores) {
                 let out = floats(column);

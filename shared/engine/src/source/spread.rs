@@ -27,7 +27,9 @@ impl Spread {
             SampleMethod::Latin => streams.iter().map(|stream| Self::Latin(Latin::new(*stream, rows))).collect(),
             SampleMethod::Sobol => {
                 let scrambled = |(stream, directions): (&Stream, _)| Self::Sobol(Sobol::new(stream, directions).into());
-                streams.iter().zip(dimensions()).map(scrambled).collect()
+                // Only the elements of indexed draws can outnumber the dimensions.
+                let padding = streams.iter().skip(super::DRAWS_MAX).copied().map(Self::Random);
+                streams.iter().zip(dimensions()).map(scrambled).chain(padding).collect()
             }
         }
     }

@@ -230,7 +230,7 @@ fn call_rows(
     match function {
         ExpensiveFunction::Text(kernel) => kernels::run(kernel, arguments, &mut rows, target),
         ExpensiveFunction::Body(function) => call_body(function, arguments, &mut rows, target),
-        ExpensiveFunction::Module(_) | ExpensiveFunction::Distribution(_) => {
+        _ => {
             unreachable!("modules and distributions take no strings")
         }
     }

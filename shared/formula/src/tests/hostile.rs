@@ -77,6 +77,13 @@ const OUTCOMES: &[(&str, Option<ErrorCode>)] = &[
     ("names_1k", Some(ErrorCode::TreeTooDeep)),
     ("tuple_then_semicolon", Some(ErrorCode::MixedSequence)),
     ("unicode_spaces", None),
+    ("loop_of_most_steps", Some(ErrorCode::TooMuchWork)),
+    ("loops_nested_90", Some(ErrorCode::TooMuchWork)),
+    ("loops_nested_in_conditions", None),
+    ("roots_nested_9", Some(ErrorCode::TooMuchWork)),
+    ("string_doubled_by_loop", Some(ErrorCode::ValueTooLarge)),
+    ("tuple_deepened_by_loop", Some(ErrorCode::ValueTooDeep)),
+    ("brackets_open_4k", Some(ErrorCode::TooManyTokens)),
     ("separators_only", None),
     ("commas_only", Some(ErrorCode::ValueTooLarge)),
 ];

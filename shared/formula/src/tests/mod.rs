@@ -15,6 +15,7 @@ mod hostile;
 mod language;
 mod limits;
 mod literals;
+mod loops;
 mod notation;
 mod nulls;
 mod numbers;

@@ -1,9 +1,10 @@
 //! Estimates the cost of a formula per row, to choose a tier, to size shards and to inform users.
 
 use super::TextKernel as K;
-use super::{BinaryOperation, ExpensiveFunction, Operation, TypedFormula, UnaryOperation};
+use super::{BinaryOperation, ExpensiveFunction, LoopKind, LoopStage, Operation, TypedFormula, UnaryOperation};
 use crate::parse::Formula;
 use quipu_kernel::math::{Function1, Function2};
+use quipu_spec::job::Scalar;
 
 /// Nanoseconds per row of an operation on cached blocks, on a 2020s CPU with 256-bit vectors.
 const SIMPLE_NS: f64 = 0.15;
@@ -23,6 +24,10 @@ const MODULE_NS: f64 = 100.0;
 const TEXT_TEST_NS: f64 = 4.0;
 const TEXT_KERNEL_NS: f64 = 10.0;
 const BODY_NS: f64 = 80.0;
+const ELEMENT_NS: f64 = 4.0;
+/// The typical number of steps of `solve`, and the nanoseconds that each takes to choose the next point.
+const SOLVE_STEPS: f64 = 12.0;
+const SOLVE_STEP_NS: f64 = 3.0;
 /// Nanoseconds per node of evalexpr's tree.
 const TREE_NODE_NS: f64 = 25.0;
 
@@ -30,7 +35,22 @@ impl TypedFormula {
     /// Returns the estimated nanoseconds per row of vectorised evaluation.
     pub fn cost_ns(&self) -> f64 {
         let tests = self.tests().len() as f64 * TEXT_TEST_NS;
-        tests + self.instructions().iter().map(|instruction| cost_of(instruction.operation)).sum::<f64>()
+        let mut loops = Vec::new();
+        for own in self.loops() {
+            let stage = |stage: &LoopStage| match stage {
+                LoopStage::Formula(formula) => formula.cost_ns(),
+                LoopStage::Call(function, ..) => {
+                    cost_of(Operation::Binary(BinaryOperation::Call(*function), 0, 0), &loops)
+                }
+            };
+            let step: f64 = own.stages.iter().map(stage).sum();
+            loops.push(if own.kind == LoopKind::Solve {
+                SOLVE_STEPS * (step + SOLVE_STEP_NS)
+            } else {
+                own.steps as f64 * step
+            });
+        }
+        tests + self.instructions().iter().map(|instruction| cost_of(instruction.operation, &loops)).sum::<f64>()
     }
 }
 
@@ -39,13 +59,23 @@ impl Formula {
     pub fn tree_cost_ns(&self) -> f64 {
         self.tree().nodes() as f64 * TREE_NODE_NS
     }
+
+    /// Like [`Self::tree_cost_ns`], with all steps of the loops, whose bounds may read `bindings`.
+    pub fn looped_tree_cost_ns(&self, bindings: &[(String, Scalar)]) -> f64 {
+        let units = self.loop_bounds(&|_| false, bindings, self.fuel_max()).map_or(0, |bounds| bounds.units);
+        self.tree_cost_ns() + units as f64 * TREE_NODE_NS
+    }
 }
 
-fn cost_of(operation: Operation) -> f64 {
+/// Returns the nanoseconds of an operation. `loops` has those of each loop.
+fn cost_of(operation: Operation, loops: &[f64]) -> f64 {
     use BinaryOperation as B;
     use UnaryOperation as U;
     match operation {
         Operation::Constant(_) | Operation::Binary(B::Argument, ..) => 0.0,
+        Operation::Binary(B::Call(ExpensiveFunction::Loop(index)), ..) => loops[usize::from(index)],
+        Operation::Binary(B::Call(ExpensiveFunction::LoopState(..)), ..) => SIMPLE_NS,
+        Operation::Binary(B::Call(ExpensiveFunction::Element(_)), ..) => ELEMENT_NS,
         Operation::Binary(B::Call(ExpensiveFunction::Module(_)), ..) => MODULE_NS,
         Operation::Binary(B::Call(ExpensiveFunction::Distribution(_)), ..) => DISTRIBUTION_NS,
         Operation::Binary(

@@ -52,10 +52,7 @@ impl Join {
                     let value = typed.decimals[index as usize];
                     Operation::Constant(intern_after(&mut self.decimals, PLACEHOLDERS, value) as u64)
                 }
-                Operation::Constant(bits) => Operation::Constant(bits),
-                Operation::Unary(operation, a) => Operation::Unary(operation, to(a)),
-                Operation::Binary(operation, a, b) => Operation::Binary(operation, to(a), to(b)),
-                Operation::Select(a, b, c) => Operation::Select(to(a), to(b), to(c)),
+                other => other.with_operands(to),
             };
             let instruction = Instruction { operation, ty: instruction.ty };
             let next = self.instructions.len() as Register;

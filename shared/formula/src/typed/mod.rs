@@ -13,17 +13,21 @@ mod cost;
 mod dense;
 mod fold;
 mod join;
+mod loops;
 mod lower;
 mod scaled;
 #[cfg(test)]
 mod tests;
 mod text_test;
 
-pub use crate::lowering::TextKernel;
+pub use crate::lowering::{LoopKind, TextKernel};
 pub use crate::patterns::RegexCall;
+pub use crate::quadrature::quadrature_point;
+pub use crate::roots::RootSearch;
 pub use body_call::BodyCall;
 pub use fold::{apply_binary, apply_unary};
 pub use join::{Join, JoinSource};
+pub use loops::{ElementSource, LoopOperand, LoopStage, STEP_COLUMNS, TypedLoop};
 pub use lower::Untyped;
 pub use text_test::TextTest;
 
@@ -215,7 +219,7 @@ pub enum BinaryOperation {
     Call(ExpensiveFunction),
 }
 
-/// A function that consumes fuel. It may have any number of arguments.
+/// A function that consumes fuel, a loop or an index. It may have any number of arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ExpensiveFunction {
     /// A WebAssembly function, by its index among the formula's custom functions.
@@ -226,6 +230,14 @@ pub enum ExpensiveFunction {
     Text(TextKernel),
     /// Any other built-in function, identified by its index in [`crate::FUNCTIONS`]. [`BodyCall`] calls it row by row.
     Body(u16),
+    /// Runs one of [`TypedFormula::loops`], and gives its number of steps.
+    Loop(u16),
+    /// Gives the final value of a state variable, by the indexes of the loop and of the variable. Its argument is the
+    /// loop's call.
+    LoopState(u16, u16),
+    /// Indexes one of [`TypedFormula::elements`]. Its arguments are the row's counter, which a tuple ignores, and the
+    /// index.
+    Element(u16),
 }
 
 /// A column that the formula reads.
@@ -286,6 +298,8 @@ pub struct TypedFormula {
     defers: bool,
     is_mixed: bool,
     mixes_decimals: bool,
+    loops: Vec<TypedLoop>,
+    elements: Vec<ElementSource>,
 }
 
 impl TypedFormula {
@@ -368,6 +382,16 @@ impl TypedFormula {
         self.result_scales.get(index).copied().flatten()
     }
 
+    /// Returns the loops, inner ones included. A loop comes after those within it.
+    pub fn loops(&self) -> &[TypedLoop] {
+        &self.loops
+    }
+
+    /// Returns the tuples and draws that the formula and its loops index.
+    pub fn elements(&self) -> &[ElementSource] {
+        &self.elements
+    }
+
     /// Returns the predicates on text columns.
     pub fn tests(&self) -> &[TextTest] {
         &self.tests
@@ -448,6 +472,16 @@ impl Operation {
             Self::Unary(UnaryOperation::Factorial | UnaryOperation::Date(..), _)
                 | Self::Binary(BinaryOperation::Whole(_) | BinaryOperation::Date(..) | BinaryOperation::Call(_), ..)
         )
+    }
+
+    /// Returns this operation with each operand replaced by `to(operand)`.
+    fn with_operands(self, to: impl Fn(Register) -> Register) -> Self {
+        match self {
+            Self::Input(_) | Self::Constant(_) => self,
+            Self::Unary(operation, a) => Self::Unary(operation, to(a)),
+            Self::Binary(operation, a, b) => Self::Binary(operation, to(a), to(b)),
+            Self::Select(a, b, c) => Self::Select(to(a), to(b), to(c)),
+        }
     }
 
     /// Returns whether this operation can fail for some operands.
@@ -578,6 +612,12 @@ impl fmt::Display for TypedFormula {
         }
         f.write_str("result")?;
         self.results.iter().try_for_each(|result| write!(f, " %{result}"))?;
+        let is_loop = |own: &Instruction| {
+            matches!(own.operation, Operation::Binary(BinaryOperation::Call(ExpensiveFunction::Loop(_)), ..))
+        };
+        if self.instructions.iter().any(is_loop) {
+            self.loops.iter().enumerate().try_for_each(|(index, own)| write!(f, "\nloop {index}: {own}"))?;
+        }
         match &self.nulls {
             Some(nulls) => write!(f, "\nnull where\n{nulls}"),
             None => Ok(()),

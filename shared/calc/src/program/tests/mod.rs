@@ -2,6 +2,7 @@
 
 mod digests;
 #[cfg(feature = "wasm")]
+mod loops;
 mod modules;
 mod plans;
 mod pruning;

@@ -48,9 +48,24 @@ impl Builder {
         self.instructions[register as usize].operation
     }
 
+    pub(super) fn instructions(&self) -> &[Instruction] {
+        &self.instructions
+    }
+
+    /// Turns an instruction that has moved into a loop into dead code.
+    pub(super) fn erase(&mut self, register: Register) {
+        let instruction = &mut self.instructions[register as usize];
+        self.known.remove(instruction);
+        instruction.operation = Operation::Constant(0);
+    }
+
     /// Returns true if an equal instruction has been emitted.
     pub(super) fn contains(&self, instruction: Instruction) -> bool {
         self.known.contains_key(&instruction)
+    }
+
+    pub(super) fn has_tests(&self) -> bool {
+        !self.tests.is_empty()
     }
 
     pub(super) fn decimals(&self) -> &[Decimal] {
@@ -117,10 +132,7 @@ impl Lowerer<'_> {
                     inputs.push(self.builder.inputs[input as usize]);
                     Operation::Input(inputs.len() as u32 - 1)
                 }
-                Operation::Constant(bits) => Operation::Constant(bits),
-                Operation::Unary(operation, a) => Operation::Unary(operation, to(a)),
-                Operation::Binary(operation, a, b) => Operation::Binary(operation, to(a), to(b)),
-                Operation::Select(a, b, c) => Operation::Select(to(a), to(b), to(c)),
+                other => other.with_operands(to),
             };
             renamed[index] = instructions.len() as Register;
             instructions.push(instruction);
@@ -153,6 +165,8 @@ impl Lowerer<'_> {
             defers,
             is_mixed,
             mixes_decimals,
+            loops: self.loops.lowered.clone(),
+            elements: self.loops.elements.clone(),
         }
     }
 
@@ -250,6 +264,11 @@ impl Lowerer<'_> {
     pub(super) fn input(&mut self, input: Input) -> Lowered<Register> {
         let index = intern(&mut self.builder.inputs, input);
         self.emit(Operation::Input(index as u32), input.ty)
+    }
+
+    /// Returns a new register that stands for a column of a loop. It must be erased when the loop ends.
+    pub(super) fn placeholder(&mut self, ty: RegisterType) -> Lowered<Register> {
+        self.input(Input::values(usize::MAX - self.builder.instructions.len(), ty))
     }
 
     pub(super) fn either(&mut self, a: Register, b: Register) -> Lowered<Register> {

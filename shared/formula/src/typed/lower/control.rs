@@ -24,6 +24,18 @@ impl Lowerer<'_> {
         Ok(Term { null: self.any_null(&[condition, chosen])?, ..chosen })
     }
 
+    /// Lowers an `if` whose value is dropped, so that its branches may be assignments or empty. Rows whose condition
+    /// is null are deferred, which needs a formula with a loop.
+    pub(super) fn conditional_statement(&mut self, [condition, yes, no]: [&Node; 3]) -> Lowered<()> {
+        let condition = self.value(condition)?;
+        self.all(&[condition.register], RegisterType::Boolean, "if")?;
+        let register = self.not_null(condition)?;
+        let otherwise = self.not(register)?;
+        let ((), yes) = self.guarded(register, |this| this.statement(yes))?;
+        let ((), no) = self.guarded(otherwise, |this| this.statement(no))?;
+        self.join(Term { register, null: None }, &yes, &no)
+    }
+
     /// Lowers `&&` and `||`. The right operand is skipped in rows where the left operand determines the result.
     pub(super) fn logic(&mut self, operator: &Operator, a: Term, right: &Node) -> Lowered<Term> {
         let is_and = *operator == Operator::And;
@@ -107,10 +119,18 @@ impl Lowerer<'_> {
     /// Lowers `node` under the guard `when` and rolls back its assignments. Returns its value (`None` for the literal
     /// `null`) and those assignments.
     pub(super) fn branch(&mut self, when: Register, node: &Node) -> Lowered<(Option<Term>, BranchAssignments)> {
+        self.guarded(when, |this| this.optional(node))
+    }
+
+    fn guarded<T>(
+        &mut self,
+        when: Register,
+        lower: impl FnOnce(&mut Self) -> Lowered<T>,
+    ) -> Lowered<(T, BranchAssignments)> {
         let outer = self.guards.active;
         self.guards.active = Some(self.within(when)?);
         let checkpoint = self.locals.begin_branch();
-        let value = self.optional(node)?;
+        let value = lower(self)?;
         let assignments = self.locals.end_branch(checkpoint);
         self.guards.active = outer;
         Ok((value, assignments))

@@ -36,6 +36,9 @@ impl Lowerer<'_> {
             return called;
         }
         let Some(info) = self.formula.function(name) else { return unsupported(name) };
+        if info.is_loop() {
+            return unsupported(name);
+        }
         if !info.arguments.takes(arguments.len()) {
             return untyped(format!("{} has the wrong number of arguments", info.name));
         }
@@ -113,7 +116,7 @@ impl Lowerer<'_> {
             // These functions can be lowered only if their arguments are constant strings or inline tables. `call`
             // handles those cases before this point.
             L::DateAdd | L::DateDiff => unsupported(name),
-            L::Contains | L::Lookup | L::Step | L::Interpolate => unsupported(name),
+            L::Contains | L::Lookup | L::Step | L::Interpolate | L::Element => unsupported(name),
             // These cases are handled earlier: special forms in `value`, and distribution functions in
             // `expensive_call`.
             L::Special(_) | L::Distribution(_) => unsupported(name),

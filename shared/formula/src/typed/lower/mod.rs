@@ -5,6 +5,7 @@
 //! - [`builder`] emits instructions, and [`guards`] keeps them from failing in rows that do not evaluate them.
 //! - [`control`], [`nulls`] and [`variables`] lower branches, `try`, null propagation and assignments.
 //! - [`operators`] lowers operators, and [`mixed`] handles numbers that are an int or a float depending on the row.
+//! - [`loops`] lowers loops and indexes.
 //! - [`functions`] dispatches calls to [`numbers`], [`dates`], [`decimals`], [`tables`], [`texts`] and [`calls`].
 
 mod builder;
@@ -14,6 +15,7 @@ mod dates;
 mod decimals;
 mod functions;
 pub(super) mod guards;
+mod loops;
 mod mixed;
 mod nulls;
 mod numbers;
@@ -26,6 +28,7 @@ pub(super) use self::builder::{PLACEHOLDERS, intern_after};
 
 use self::builder::Builder;
 use self::guards::Guards;
+use self::loops::Loops;
 use self::variables::{Locals, assigned_operator};
 use crate::parse::Formula;
 use crate::stack::with_levels;
@@ -81,7 +84,11 @@ impl TypedFormula {
         bindings: &[(String, Scalar)],
         skips_conditions: bool,
     ) -> Result<Self, Untyped> {
+        let is_column = |name: &str| variables.iter().any(|(known, _)| known == name);
+        let bounds =
+            formula.loop_bounds(&is_column, bindings, formula.fuel_max()).or_else(|error| untyped(error.message))?;
         let mut lowerer = Lowerer {
+            loops: Loops { bounds, ..Loops::default() },
             skips_conditions,
             formula,
             variables,
@@ -101,6 +108,11 @@ impl TypedFormula {
             // that the engine would not count, so this formula is not lowered.
             return untyped("it has strings, assignments and try");
         }
+        // The engine counts no fuel for constants in loops, and gives all fuel to a formula's other strings.
+        let has_texts = lowerer.effects.has_texts || lowerer.builder.has_tests();
+        if lowerer.loops.fuel > if has_texts { 0 } else { formula.fuel_max() / 2 } {
+            return untyped("the strings and tuples in its loops may exceed fuel_max");
+        }
         let nulls = result.null.map(|null| Box::new(lowerer.finish(null, false, None)));
         Ok(lowerer.finish(result.register, true, nulls))
     }
@@ -119,6 +131,7 @@ struct Lowerer<'a> {
     guards: Guards,
     locals: Locals,
     effects: Effects,
+    loops: Loops,
     /// Whether the conditions of `if` calls are left out, because only the result's type is needed. If so, the emitted
     /// instructions must not be run.
     skips_conditions: bool,
@@ -207,7 +220,8 @@ impl Lowerer<'_> {
                     Some(SpecialCall::Coalesce(values)) => self.coalesce(values),
                     Some(SpecialCall::NullIf(parts)) => self.null_if(parts),
                     Some(SpecialCall::Try(parts)) => self.attempt(parts),
-                    None => self.call(identifier, argument),
+                    Some(SpecialCall::Loop(call)) => self.lower_loop(call),
+                    None => self.index_or_call(node, identifier, argument),
                 };
                 self.with_position(token, called)
             }
@@ -255,6 +269,15 @@ impl Lowerer<'_> {
         match (node.operator(), node.children()) {
             (Operator::RootNode, [only]) => self.statement(only),
             (Operator::RootNode, []) => Ok(()),
+            (Operator::Chain, statements) => statements.iter().try_for_each(|statement| self.statement(statement)),
+            (operator, _)
+                if self.formula.names().has_loops
+                    && let Some(SpecialCall::If(parts)) = special_call(node) =>
+            {
+                let token = self.cursor.take(operator);
+                let lowered = self.conditional_statement(parts);
+                self.with_position(token, lowered)
+            }
             (operator, [target, right]) if assigned_operator(operator).is_some() => {
                 let Operator::VariableIdentifierWrite { identifier } = target.operator() else {
                     return untyped("it assigns to something other than a name");

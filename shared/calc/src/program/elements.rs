@@ -1,0 +1,95 @@
+//! Compiles the indexed draws of a job, and gives its formulas their elements.
+
+use super::compile::refuse;
+use super::draws::{ParameterParser, ParameterScope};
+use super::{CompileError, JobProgram};
+use crate::indexed::indexed_draws;
+use quipu_engine::source::{ROWS_MAX, SampleSource};
+use quipu_formula::{Symbols, constant};
+use quipu_spec::error::Code;
+use quipu_spec::evaluation::TierChoice;
+use quipu_spec::job::{Correlation, Draw};
+
+impl JobProgram {
+    /// Returns `draws` with the parameters of the indexed ones evaluated.
+    pub(super) fn with_fixed_elements(
+        &self,
+        draws: &[Draw],
+        correlations: &[Correlation],
+    ) -> Result<Vec<Draw>, CompileError> {
+        let (mut draws, mut parser, bindings) = (draws.to_vec(), ParameterParser::new(self), &self.spec.bindings);
+        for draw in draws.iter_mut().filter(|draw| self.definitions.name_table().is_indexed(&draw.name)) {
+            let error = |problem: &str| {
+                let message =
+                    format!("draw {:?}: an indexed draw {problem}; transform its elements in the formula", draw.name);
+                refuse(Code::BadDraw)(&message)
+            };
+            if draw.formula.is_some()
+                || correlations.iter().any(|pair| pair.first == draw.name || pair.second == draw.name)
+            {
+                return Err(error("has no correlation and no formula"));
+            }
+            let Some(parsed) = parser.parse(draw)? else { continue };
+            let is_constant = |name: &String| {
+                let is_bound = bindings.iter().any(|(bound, _)| bound == name);
+                (is_bound || constant(name).is_some()) && !self.is_row_variable(name)
+            };
+            let symbols = &Symbols::new(&[], bindings, &self.spec.symbols);
+            let scope = ParameterScope {
+                columns: &[],
+                bindings,
+                symbols,
+                limits: &self.limits,
+                tier: TierChoice::Auto,
+                rows: None,
+            };
+            let fixed = if parsed.reads.iter().all(is_constant) {
+                parsed.compile(&scope, false)?.fixed(&draw.name)
+            } else {
+                None
+            };
+            *draw = fixed.ok_or_else(|| error("takes only literals and constants (-v) as parameters"))?;
+        }
+        Ok(draws)
+    }
+
+    fn is_row_variable(&self, name: &str) -> bool {
+        self.definitions.name_table().column(name).is_some()
+            || self.spec.all_draws().any(|draw| draw.name == name)
+            || self.spec.over.iter().any(|axis| axis.name == name)
+    }
+
+    /// Returns whether an input column holds the counter of an indexed draw. Such a column is not output.
+    pub(super) fn has_counters(&self) -> bool {
+        self.variables.iter().any(|(name, _)| self.definitions.name_table().is_indexed(name))
+    }
+
+    /// Returns the name and the number of elements of each indexed draw.
+    pub(super) fn element_counts(&self) -> Vec<(&str, usize)> {
+        indexed_draws(self.spec()).into_iter().map(|(draw, count)| (draw.name.as_str(), count)).collect()
+    }
+
+    /// Lets the formulas that are parsed from now on read the elements of the indexed draws of `source`.
+    pub(super) fn take_elements(&mut self, source: &SampleSource) {
+        let elements = source.elements();
+        if !elements.is_empty() {
+            let mut table = self.definitions.name_table().clone();
+            elements.into_iter().for_each(|(name, ty, values)| table.add_indexed(name, ty, Some(values)));
+            self.definitions = self.definitions.with_names(table);
+        }
+    }
+
+    /// Does [`Self::take_elements`] for the draws beside the rows of a table.
+    pub(super) fn take_row_elements(&mut self) -> Result<(), CompileError> {
+        let counts = self.element_counts();
+        let (Some(drawn), false) = (&self.spec.draws, counts.is_empty()) else { return Ok(()) };
+        let source = SampleSource::with_indexed(
+            &self.with_fixed_elements(&drawn.variables, &[])?,
+            &counts,
+            ROWS_MAX,
+            drawn.seed,
+        );
+        self.take_elements(&source.map_err(|error| refuse(Code::BadDraw)(&error))?);
+        Ok(())
+    }
+}
