@@ -3,6 +3,7 @@
 use super::custom::CustomFunction;
 use super::error::{ErrorCode, FormulaError, echo};
 use super::functions::{self, Arguments, FunctionInfo};
+use super::grammar::for_sign;
 use super::help;
 use super::loop_row::malformed_loop;
 use super::names::viewed_column;
@@ -304,7 +305,7 @@ pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<It
         return message;
     }
     let names = FUNCTIONS.iter().map(|info| info.name).chain(own);
-    let hint = if let Some((sign, ours)) = [name, next].iter().find_map(|sign| Some((sign, help::for_sign(sign)?))) {
+    let hint = if let Some((sign, ours)) = [name, next].iter().find_map(|sign| Some((sign, for_sign(sign)?))) {
         format!("write {ours} for {sign}")
     } else if let Some(names) = help::window_functions_for(name) {
         format!("the window functions are {names}")

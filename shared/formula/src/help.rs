@@ -1,4 +1,4 @@
-//! Help for built-in functions, and suggestions for the function names and operators of other languages.
+//! Help for built-in functions, and suggestions for the function names of other languages.
 
 use super::functions::FunctionInfo;
 use serde::{Deserialize, Serialize};
@@ -130,22 +130,6 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
     ("typeof", &["type"]),
 ];
 
-/// Maps other languages' operators to their equivalents in formulas.
-const SIGNS: &[(&str, &str)] = &[
-    ("and", "&&"),
-    ("or", "||"),
-    ("not", "!"),
-    ("xor", "!="),
-    ("is", "=="),
-    ("div", "floor_div(a, b)"),
-    ("in", "contains((1, 2), x)"),
-    ("concat", "+"),
-    ("concatenate", "+"),
-    ("?", "if(condition, yes, no)"),
-    ("**", "^"),
-    ("<>", "!="),
-];
-
 /// Returns the built-in equivalent of another language's function, ignoring case.
 pub(super) fn for_function(name: &str) -> Option<&'static str> {
     let has_name = |names: &[&str]| names.iter().any(|known| known.eq_ignore_ascii_case(name));
@@ -165,11 +149,6 @@ pub(super) fn window_functions_for(name: &str) -> Option<String> {
     let is_similar = ["moving_", "rolling", "cum_"].iter().any(|prefix| name.starts_with(prefix))
         || ours().chain(others).any(|known| known.eq_ignore_ascii_case(name));
     is_similar.then(|| Vec::from_iter(ours()).join(", "))
-}
-
-/// Returns the equivalent in formulas of another language's operator.
-pub(super) fn for_sign(sign: &str) -> Option<&'static str> {
-    SIGNS.iter().find(|(known, _)| known.eq_ignore_ascii_case(sign)).map(|(_, ours)| *ours)
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //!
 //! The language is that of evalexpr 11.3.1, and [`evalexpr::build_operator_tree`] is the only parser. In reading order:
 //!
-//! - [`limits`], [`scan`] and [`grammar`] reject unsafe input before the parser sees it.
+//! - [`quipu_syntax`] rejects unsafe input before the parser sees it.
 //! - [`definitions`] and [`modules`] provide user-defined functions.
 //! - [`resolve`] maps the spellings of a name to the variable in a [`NameTable`].
 //! - [`Formula`] is the parsed and validated tree; [`check`] and [`types`] check it against a symbol table, and
@@ -16,7 +16,6 @@
 
 #![warn(missing_docs, unnameable_types)]
 
-mod call_sites;
 mod calls;
 mod check;
 mod conversions;
@@ -24,18 +23,14 @@ mod custom;
 mod dates;
 mod decimals;
 mod definitions;
-mod error;
 mod evaluate;
 mod functions;
-mod grammar;
 mod help;
-pub mod hostile;
 mod indexed;
 mod inlining;
 mod json;
 mod layout;
 mod library;
-mod limits;
 mod literal;
 mod loop_bounds;
 mod loop_row;
@@ -56,7 +51,6 @@ mod quadrature;
 mod resolve;
 mod roots;
 mod row;
-mod scan;
 mod stack;
 mod table;
 mod tables;
@@ -70,7 +64,8 @@ mod usage;
 mod value;
 mod window_help;
 
-pub use call_sites::{CallSite, call_sites};
+use quipu_syntax::{error, grammar, limits, scan};
+
 pub use check::{ERRORS_EACH_MAX, Symbols, UnknownFunctionError, become_type, declare, element_types, function_named};
 pub use custom::{CustomFunction, CustomFunctionError, ValueRef};
 pub use definitions::Definitions;
@@ -86,6 +81,8 @@ pub use names::{NameTable, NamedColumn, viewed_column};
 pub use parse::Formula;
 pub use pruning::Conjuncts;
 pub use quipu_spec::evaluation::FormulaLimits;
+pub use quipu_syntax::call_sites::{CallSite, call_sites};
+pub use quipu_syntax::hostile;
 #[cfg(feature = "wasm")]
 pub use quipu_wasm as wasm;
 pub use table::FUNCTIONS;

@@ -1,6 +1,5 @@
 //! A parsed formula: its text, its tokens, evalexpr's tree, and the names that it uses.
 
-use super::call_sites::read_as_variables;
 use super::custom::CustomFunction;
 use super::definitions::Definitions;
 use super::error::{ErrorCode, FormulaError, echo};
@@ -17,6 +16,7 @@ use super::usage::Names;
 use evalexpr::{EvalexprError, Node, Operator, Value};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::Division;
+use quipu_syntax::call_sites::read_as_variables;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};

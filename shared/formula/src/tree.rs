@@ -3,7 +3,7 @@
 
 use super::functions::special_form;
 use super::lowering::{LoopKind, SpecialForm};
-use super::scan::{FormulaToken, Kind};
+use super::scan::{FormulaToken, Kind, NULL};
 use evalexpr::{Node, Operator};
 use quipu_kernel::compare::Comparison;
 use std::{mem, slice};
@@ -126,9 +126,6 @@ pub(super) fn target(node: &Node) -> Option<&str> {
 pub(super) fn is_null(operator: &Operator) -> bool {
     matches!(operator, Operator::VariableIdentifierRead { identifier } if identifier == NULL)
 }
-
-/// The null literal.
-pub(super) const NULL: &str = "null";
 
 /// A call of a special form. Unlike an ordinary function, a special form may skip some arguments, or return a value
 /// although an argument is null.

@@ -4,11 +4,29 @@
 //! The check is iterative and takes linear time. evalexpr then parses the formula, and may still reject it.
 
 use super::error::{ErrorCode, FormulaError, echo};
-use super::functions::special_form;
-use super::help::for_sign;
-use super::lowering::SpecialForm;
 use super::scan::{FormulaToken, Kind};
 use quipu_spec::evaluation::FormulaLimits;
+
+/// Maps other languages' operators to their equivalents in formulas.
+const SIGNS: &[(&str, &str)] = &[
+    ("and", "&&"),
+    ("or", "||"),
+    ("not", "!"),
+    ("xor", "!="),
+    ("is", "=="),
+    ("div", "floor_div(a, b)"),
+    ("in", "contains((1, 2), x)"),
+    ("concat", "+"),
+    ("concatenate", "+"),
+    ("?", "if(condition, yes, no)"),
+    ("**", "^"),
+    ("<>", "!="),
+];
+
+/// Returns the equivalent in formulas of another language's operator.
+pub fn for_sign(sign: &str) -> Option<&'static str> {
+    SIGNS.iter().find(|(known, _)| known.eq_ignore_ascii_case(sign)).map(|(_, ours)| *ours)
+}
 
 /// The state of one nesting level: an open parenthesis, or the top level of the formula.
 struct Level {
@@ -27,7 +45,7 @@ impl Level {
 }
 
 /// Rejects tokens that are misplaced, or that exceed `nesting_max` or `run_max`.
-pub(super) fn check(text: &str, tokens: &[FormulaToken], limits: &FormulaLimits) -> Result<(), FormulaError> {
+pub fn check(text: &str, tokens: &[FormulaToken], limits: &FormulaLimits) -> Result<(), FormulaError> {
     let mut walk = Walk { text, tokens, limits, levels: vec![Level::new(None)], wants: Wants::Optional, prefix_run: 0 };
     for at in 0..tokens.len() {
         walk.token(at)?;
@@ -145,8 +163,10 @@ impl Walk<'_> {
         };
         if mixed {
             let callee = self.levels.last().and_then(|level| self.tokens.get(level.open?.checked_sub(1)?));
-            let remedy = match callee.and_then(|token| special_form(&token.name)) {
-                Some(SpecialForm::Loop(_)) => "put the statements in parentheses, as in for(k, 9, (a += k; b += a))",
+            let remedy = match callee.map(|token| token.name.as_str()) {
+                Some("for" | "solve" | "integrate") => {
+                    "put the statements in parentheses, as in for(k, 9, (a += k; b += a))"
+                }
                 _ => "put the tuple in parentheses, as in (1, 2); 3",
             };
             let message = format!("a ; cannot follow a , directly: {remedy}");

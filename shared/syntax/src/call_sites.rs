@@ -42,7 +42,7 @@ pub fn call_sites(text: &str, limits: &FormulaLimits) -> Vec<CallSite> {
 
 /// Replaces calls with variable reads. If the source text of a call, such as `sum(qty)`, is in `variables`, the call's
 /// tokens become one token that reads the variable with that name.
-pub(super) fn read_as_variables(text: &str, tokens: &mut Vec<FormulaToken>, variables: &HashSet<String>) {
+pub fn read_as_variables(text: &str, tokens: &mut Vec<FormulaToken>, variables: &HashSet<String>) {
     if variables.is_empty() {
         return;
     }

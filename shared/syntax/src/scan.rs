@@ -3,41 +3,44 @@
 //! The scan rejects unsafe input and records positions. evalexpr then tokenises the text again.
 
 use super::error::{ErrorCode, FormulaError, echo};
-use super::tree::NULL;
 use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_name_char, leading_quoted};
 use quipu_spec::evaluation::FormulaLimits;
+
+/// The null literal.
+pub const NULL: &str = "null";
 
 /// The first character of the identifier that encodes a backtick-quoted name. User-written formulas can contain this
 /// character only inside a string.
 const QUOTED_MARK: char = '\u{2}';
 
-/// Encodes any name as a valid identifier. [`resolve`](super::resolve) later restores the original name.
-pub(super) fn escaped_name(name: &str) -> String {
+/// Encodes any name as a valid identifier. Name resolution later restores the original name.
+pub fn escaped_name(name: &str) -> String {
     std::iter::once(QUOTED_MARK.to_string())
         .chain(name.chars().map(|letter| format!("{}_", u32::from(letter))))
         .collect()
 }
 
 /// Decodes an identifier that [`escaped_name`] produced, and returns the original name.
-pub(super) fn quoted_name(identifier: &str) -> Option<String> {
+pub fn quoted_name(identifier: &str) -> Option<String> {
     let codes = identifier.strip_prefix(QUOTED_MARK)?.split_terminator('_');
     codes.map(|code| char::from_u32(code.parse().ok()?)).collect()
 }
 
 /// Rebuilds the formula's text for evalexpr, with backtick-quoted names in their escaped form. Returns `None` if no
 /// name is quoted, in which case `text` can be parsed as it is.
-pub(super) fn source_with_quoted_names(text: &str, tokens: &[FormulaToken]) -> Option<String> {
+pub fn source_with_quoted_names(text: &str, tokens: &[FormulaToken]) -> Option<String> {
     tokens.iter().any(|token| token.name.starts_with(QUOTED_MARK)).then(|| source(text, tokens))
 }
 
 /// Returns the text in which evalexpr finds `tokens`.
-pub(super) fn source(text: &str, tokens: &[FormulaToken]) -> String {
+pub fn source(text: &str, tokens: &[FormulaToken]) -> String {
     tokens.iter().map(|token| token.spelling(text)).collect::<Vec<_>>().join(" ")
 }
 
 /// Kinds of tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+#[allow(missing_docs, reason = "operators are named after their signs")]
+pub enum Kind {
     /// A variable that is read.
     Name,
     /// A variable that is assigned.
@@ -82,17 +85,17 @@ pub(super) enum Kind {
 
 impl Kind {
     /// Whether a value can begin with this token.
-    pub(super) fn begins_value(self) -> bool {
+    pub fn begins_value(self) -> bool {
         matches!(self, Self::Name | Self::Target | Self::Function | Self::Literal | Self::Text | Self::Open)
     }
 
     /// Whether a value can end with this token.
-    pub(super) fn ends_value(self) -> bool {
+    pub fn ends_value(self) -> bool {
         matches!(self, Self::Name | Self::Target | Self::Function | Self::Literal | Self::Text | Self::Close)
     }
 
     /// Returns whether this is `=` or a compound assignment.
-    pub(super) fn is_assignment(self) -> bool {
+    pub fn is_assignment(self) -> bool {
         matches!(
             self,
             Self::Assign
@@ -108,22 +111,26 @@ impl Kind {
     }
 }
 
+/// A token with its span.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct FormulaToken {
-    pub(super) kind: Kind,
-    pub(super) start: usize,
-    pub(super) end: usize,
+pub struct FormulaToken {
+    /// The role of the token.
+    pub kind: Kind,
+    /// The offset of the first byte.
+    pub start: usize,
+    /// The offset after the last byte.
+    pub end: usize,
     /// The name of a variable or function; empty for other tokens. It differs from the source text if there is a
     /// comment inside the name.
-    pub(super) name: String,
+    pub name: String,
     /// If the token was inlined from a user-defined function, its span in that function's definition. `start` and `end`
     /// then give the span of the call.
-    pub(super) inside: Option<InlinedSpan>,
+    pub inside: Option<InlinedSpan>,
 }
 
 impl FormulaToken {
     /// Returns the token as evalexpr must read it. The brackets of an index are parentheses and a comma.
-    pub(super) fn spelling<'a>(&'a self, text: &'a str) -> &'a str {
+    pub fn spelling<'a>(&'a self, text: &'a str) -> &'a str {
         match self.kind {
             Kind::Name | Kind::Target | Kind::Function => &self.name,
             Kind::Open => "(",
@@ -136,11 +143,13 @@ impl FormulaToken {
 
 /// A byte span in a definition's text.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct InlinedSpan {
+pub struct InlinedSpan {
     /// The index of the definition.
-    pub(super) function: usize,
-    pub(super) start: usize,
-    pub(super) end: usize,
+    pub function: usize,
+    /// The offset of the first byte.
+    pub start: usize,
+    /// The offset after the last byte.
+    pub end: usize,
 }
 
 /// A lexeme whose meaning may depend on its neighbours.
@@ -161,15 +170,15 @@ struct Lexeme {
 }
 
 /// Tokenises a formula. Fails at the first invalid character, or at a limit.
-pub(super) fn scan(text: &str, limits: &FormulaLimits) -> Result<Vec<FormulaToken>, FormulaError> {
+pub fn scan(text: &str, limits: &FormulaLimits) -> Result<Vec<FormulaToken>, FormulaError> {
     scan_indexes(text, limits, &|_, _| false)
 }
 
 /// Decides whether a `[` begins an index, from the name before it and the whole word, such as `z` and `z[k]`.
-type IsIndex<'a> = &'a dyn Fn(&str, &str) -> bool;
+pub type IsIndex<'a> = &'a dyn Fn(&str, &str) -> bool;
 
 /// Like [`scan`], but the brackets of an index are parentheses.
-pub(super) fn scan_indexes(
+pub fn scan_indexes(
     text: &str,
     limits: &FormulaLimits,
     is_index: IsIndex<'_>,
@@ -382,7 +391,8 @@ fn join(text: &str, lexemes: &[Lexeme], limits: &FormulaLimits) -> Result<Vec<Fo
     Ok(tokens)
 }
 
-pub(super) fn is_literal(word: &str) -> bool {
+/// Returns whether a word is a number, a boolean or `null`.
+pub fn is_literal(word: &str) -> bool {
     let integer = match word.strip_prefix("0x") {
         Some(digits) => i64::from_str_radix(digits, 16).is_ok(),
         None => word.parse::<i64>().is_ok(),

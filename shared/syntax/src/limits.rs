@@ -4,7 +4,7 @@ use super::error::{ErrorCode, FormulaError};
 use quipu_spec::evaluation::FormulaLimits;
 
 /// Rejects a formula that is longer than `formula_bytes_max`.
-pub(super) fn check_bytes(limits: &FormulaLimits, text: &str) -> Result<(), FormulaError> {
+pub fn check_bytes(limits: &FormulaLimits, text: &str) -> Result<(), FormulaError> {
     if text.len() <= limits.formula_bytes_max {
         return Ok(());
     }

@@ -34,22 +34,23 @@ fn position_suffix(error: &FormulaError) -> String {
 
 impl FormulaError {
     /// Creates an error without a position.
-    pub(super) fn new(code: ErrorCode, message: String) -> Self {
+    pub fn new(code: ErrorCode, message: String) -> Self {
         Self { code, message, line: None, column: None, range: None }
     }
 
     /// Creates an error at the character of `text` that starts at the offset `byte`.
-    pub(super) fn at(code: ErrorCode, message: String, text: &str, byte: usize) -> Self {
+    pub fn at(code: ErrorCode, message: String, text: &str, byte: usize) -> Self {
         let length = text.get(byte..).and_then(|rest| rest.chars().next()).map_or(0, char::len_utf8);
         Self::new(code, message).with_span(text, byte..byte + length)
     }
 
     /// Attributes the error to the function `name`, and moves its position into the message.
-    pub(super) fn in_function(self, name: &str) -> Self {
+    pub fn in_function(self, name: &str) -> Self {
         Self::new(self.code, format!("in the function {}{}: {}", echo(name), position_suffix(&self), self.message))
     }
 
-    pub(super) fn with_span(mut self, text: &str, range: Range<usize>) -> Self {
+    /// Sets the position to a byte range of `text`.
+    pub fn with_span(mut self, text: &str, range: Range<usize>) -> Self {
         let start = text.floor_char_boundary(range.start);
         let before = &text[..start];
         let line_start = before.rfind('\n').map_or(0, |at| at + 1);
@@ -63,7 +64,7 @@ impl FormulaError {
 }
 
 /// Sanitises user text for a message: truncates it and replaces control characters, including line breaks.
-pub(super) fn echo(text: &str) -> String {
+pub fn echo(text: &str) -> String {
     let mut short = String::new();
     for character in text.chars() {
         let printable = if character.is_control() { '\u{fffd}' } else { character };
