@@ -10,6 +10,7 @@ from .options import Job
 from .tables import DECLARED, TYPES, delimiter_of, file_bytes, parquet_parts, separators_of, table_of
 
 FORMULAS = ["{price} * {qty}", "{price} + 1.5", "coalesce({price}, 0.5) * 2", 'if({g} == "a", {price}, 0.0)']
+FORMULAS += ["{price} * for(step, 4, (), step < {qty})", "integrate(node, 0, {qty}, node + {price})"]
 # These read other rows, so a condition changes their values.
 ACROSS_ROWS = [
     "{price} - max({price})", "1.0 * cumsum({qty})", "coalesce(lag({price}, 1, {g}), 0.0)",

@@ -65,7 +65,10 @@ impl CallContext {
             ExpensiveFunction::Text(_) | ExpensiveFunction::Body(_) => {
                 unreachable!("the module `texts` runs string functions")
             }
-            ExpensiveFunction::Loop(_) | ExpensiveFunction::LoopState(..) | ExpensiveFunction::Element(_) => {
+            ExpensiveFunction::Loop(_)
+            | ExpensiveFunction::LoopState(..)
+            | ExpensiveFunction::Element(_)
+            | ExpensiveFunction::Defer => {
                 unreachable!("the module `loops` runs loops and indexes")
             }
             #[cfg(feature = "wasm")]

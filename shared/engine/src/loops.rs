@@ -127,6 +127,13 @@ impl LoopProgram {
             ExpensiveFunction::Element(index) => {
                 elements::read(&self.elements[usize::from(index)], call.arguments, call.taken, call.out, call.marks)
             }
+            ExpensiveFunction::Defer => {
+                call.taken.write(call.out);
+                call.marks.iter_mut().zip(call.out).fold(0, |any, (mark, taken)| {
+                    *mark |= *taken;
+                    any | *taken
+                }) != 0
+            }
             _ => context.call(function, call.arguments, call.taken, call.out, call.marks),
         }
     }
@@ -302,7 +309,8 @@ fn last_zeros(flags: &[u64]) -> (usize, u64) {
         return (flags.len() - rest.len(), zeros(rest));
     }
     for (index, group) in groups.iter().enumerate().rev() {
-        if group.iter().fold(1, |all, flag| all & flag) == 0 {
+        // Unlike a test of one bit, this comparison needs no shuffles.
+        if group.iter().fold(0, |any, flag| any | (flag ^ 1)) != 0 {
             return (index * GROUP_LANES, zeros(group));
         }
     }

@@ -405,6 +405,15 @@ fn tiers_agree_on_loops() {
 }
 
 #[test]
+fn fallback_for_a_null_loop_counts_towards_the_type() {
+    for text in ["coalesce(solve(a, 0, 1, a - y), 0)", "for(k, 2, x += y); if(is_null(x), 0, x)"] {
+        let limits = FormulaLimits::default();
+        let plan = Plan::new(&Formula::parse(text, &limits).unwrap(), &columns(), &[], &limits, TierChoice::Auto);
+        assert_eq!(plan.value_type(), quipu_formula::FormulaType::IntOrFloat, "{text}");
+    }
+}
+
+#[test]
 fn cancelled_run_leaves_a_loop() {
     use quipu_kernel::{budget::ByteBudget, control::RunControl, memory::RunMemory};
     let limits = FormulaLimits::CEILING;

@@ -7,6 +7,7 @@
 use super::definitions::{argument, elements};
 use super::error::{ErrorCode, FormulaError, echo};
 use super::functions::special_form;
+use super::grammar;
 use super::inlining::loop_variable_name;
 use super::lowering::{LoopKind, SpecialForm};
 use super::names::NameTable;
@@ -47,9 +48,15 @@ impl LoopSyntax<'_> {
             let is_assigned = || plain.iter().any(|token| token.kind == Kind::Target && token.name == word);
             self.table.column(word).is_some() || self.table.is_other(word) || is_parameter(word) || is_assigned()
         };
-        scan::scan_indexes(text, limits, &|base, word| {
-            self.table.indexed_variable(base).is_some() || ((has_loop || is_parameter(base)) && !is_name(word))
-        })
+        let scan = |is_any: bool| {
+            scan::scan_indexes(text, limits, &|base, word| {
+                self.table.indexed_variable(base).is_some() || ((is_any || is_parameter(base)) && !is_name(word))
+            })
+        };
+        let is_valid = |tokens: &Vec<FormulaToken>| grammar::check(text, tokens, limits).is_ok();
+        let tokens = scan(has_loop)?;
+        // `z[min(a, b)]` can only be an index, which lets it be formatted where the draws are not known.
+        Ok(if is_valid(&tokens) { tokens } else { scan(true).ok().filter(is_valid).unwrap_or(tokens) })
     }
 
     /// Rewrites tokens that have passed the grammar check. Returns `None` if they have neither loops nor indexes.

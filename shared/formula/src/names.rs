@@ -97,7 +97,7 @@ impl NameTable {
     }
 
     /// Returns the variable of the indexed draw that formulas call `base`.
-    pub(super) fn indexed_variable(&self, base: &str) -> Option<&str> {
+    pub fn indexed_variable(&self, base: &str) -> Option<&str> {
         self.indexed.get(base).map(|draw| draw.variable.as_str())
     }
 

@@ -69,7 +69,10 @@ pub fn variables(headers: &[String]) -> Vec<String> {
 /// formula reads.
 pub fn words(text: &str) -> impl Iterator<Item = &str> {
     let plain = text.split(|c| !is_name_char(c) || c == '`').filter(|word| is_identifier(word));
-    plain.chain(text.split('`').skip(1).step_by(2))
+    // Brackets may be letters of a name, or enclose an index that reads other names.
+    let bracketed = text.split(|c| !is_name_char(c) || c == '`').filter(|word| word.contains(['[', ']']));
+    let indexes = bracketed.flat_map(|word| word.split(['[', ']']).skip(word.contains('[').into()));
+    plain.chain(indexes.filter(|word| is_identifier(word))).chain(text.split('`').skip(1).step_by(2))
 }
 
 /// Returns the variable name for a column with this header, assuming that no other column already uses that name.

@@ -77,6 +77,9 @@ impl JobProgram {
                 || self.definitions.name_table().column_named(name).is_some()
                 || spec.lookups.contains_key(name)
                 || spec.all_draws().any(|draw| draw.name == name)
+                || name
+                    .split_once('[')
+                    .is_some_and(|(base, _)| self.definitions.name_table().indexed_variable(base).is_some())
         };
         for key in spec.row_sort_keys().iter().filter(|key| self.shown_key(key, &names).is_none()) {
             let text = match row_variable(spec, &key.column) {

@@ -199,7 +199,7 @@ fn worst(ty: &str) -> Vec<Scalar> {
         "tuple" => vec![Scalar::Tuple(vec![Scalar::Int(1); 1_024]), Scalar::Tuple(vec![Scalar::Float(f64::MAX); 2])],
         "date" => vec![Scalar::Date(*quipu_spec::calendar::DATES.start())],
         "timestamp" => vec![Scalar::Timestamp(*quipu_spec::calendar::TIMESTAMPS.end())],
-        "boolean" => vec![Scalar::Boolean(true)],
+        "boolean" | "name" => vec![Scalar::Boolean(true)],
         _ => vec![text("9"), Scalar::Float(f64::MAX), Scalar::Tuple(vec![Scalar::Float(f64::MIN); 1_024])],
     }
 }
@@ -211,7 +211,7 @@ fn calls_with_worst_case_arguments_finish_quickly() {
             Arguments::One | Arguments::Any => 1,
             Arguments::Exactly(count) | Arguments::Between(_, count) | Arguments::AtLeast(count) => count,
         };
-        let names = &["a", "b", "c", "d"][..count];
+        let names = &["a", "b", "c", "d", "f"][..count];
         let call = format!("{}({})", info.name, names.join(", "));
         let limits = FormulaLimits::default();
         let formula = Formula::parse(&call, &limits).expect("the call parses");

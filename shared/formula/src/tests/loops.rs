@@ -85,7 +85,7 @@ fn cancellation_ends_a_loop_inside_try() {
 fn functions_may_have_loops_and_indexes() {
     let total = "total(x, n) = s = 0; for(k, n, s += x * k); s";
     assert_eq!(eval_defined("s = 0; for(k, 3, s += total(k, 2 + 2)); s", total), Int(18));
-    assert_eq!(eval_defined("second((4, 5))", "second(c) = c[1]"), Int(5));
+    assert_eq!(eval_defined("other((4, 5))", "other(c) = c[1]"), Int(5));
 }
 
 #[test]
@@ -107,6 +107,7 @@ fn brackets_and_loop_names_remain_valid_in_variables() {
 fn formatting_keeps_indexes() {
     let formula = Formula::parse("for(k,3,s+=z[ min(k,1)+1 ]-1)", &FormulaLimits::default()).unwrap();
     assert_eq!(formula.layout(80), "for(k, 3, s += z[min(k, 1) + 1] - 1)");
+    assert_eq!(Formula::parse("z[min(a,b)]", &FormulaLimits::default()).unwrap().layout(80), "z[min(a, b)]");
 }
 
 #[test]

@@ -40,7 +40,7 @@ impl TypedFormula {
             let stage = |stage: &LoopStage| match stage {
                 LoopStage::Formula(formula) => formula.cost_ns(),
                 LoopStage::Call(function, ..) => {
-                    cost_of(Operation::Binary(BinaryOperation::Call(*function), 0, 0), &loops)
+                    cost_with_loops(Operation::Binary(BinaryOperation::Call(*function), 0, 0), &loops)
                 }
             };
             let step: f64 = own.stages.iter().map(stage).sum();
@@ -50,7 +50,16 @@ impl TypedFormula {
                 own.steps as f64 * step
             });
         }
-        tests + self.instructions().iter().map(|instruction| cost_of(instruction.operation, &loops)).sum::<f64>()
+        tests
+            + self.instructions().iter().map(|instruction| cost_with_loops(instruction.operation, &loops)).sum::<f64>()
+    }
+}
+
+/// Returns the nanoseconds of an operation. `loops` has those of each loop.
+fn cost_with_loops(operation: Operation, loops: &[f64]) -> f64 {
+    match operation {
+        Operation::Binary(BinaryOperation::Call(ExpensiveFunction::Loop(index)), ..) => loops[usize::from(index)],
+        other => cost_of(other),
     }
 }
 
@@ -67,14 +76,12 @@ impl Formula {
     }
 }
 
-/// Returns the nanoseconds of an operation. `loops` has those of each loop.
-fn cost_of(operation: Operation, loops: &[f64]) -> f64 {
+fn cost_of(operation: Operation) -> f64 {
     use BinaryOperation as B;
     use UnaryOperation as U;
     match operation {
         Operation::Constant(_) | Operation::Binary(B::Argument, ..) => 0.0,
-        Operation::Binary(B::Call(ExpensiveFunction::Loop(index)), ..) => loops[usize::from(index)],
-        Operation::Binary(B::Call(ExpensiveFunction::LoopState(..)), ..) => SIMPLE_NS,
+        Operation::Binary(B::Call(ExpensiveFunction::LoopState(..) | ExpensiveFunction::Defer), ..) => SIMPLE_NS,
         Operation::Binary(B::Call(ExpensiveFunction::Element(_)), ..) => ELEMENT_NS,
         Operation::Binary(B::Call(ExpensiveFunction::Module(_)), ..) => MODULE_NS,
         Operation::Binary(B::Call(ExpensiveFunction::Distribution(_)), ..) => DISTRIBUTION_NS,

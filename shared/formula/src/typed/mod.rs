@@ -238,6 +238,8 @@ pub enum ExpensiveFunction {
     /// Indexes one of [`TypedFormula::elements`]. Its arguments are the row's counter, which a tuple ignores, and the
     /// index.
     Element(u16),
+    /// Fails in every row that calls it, which leaves the row to the tree-walking evaluator.
+    Defer,
 }
 
 /// A column that the formula reads.

@@ -94,7 +94,7 @@ impl Lowerer<'_> {
 
     /// Returns a register that is always false but is hidden from constant folding. A `Select` with this condition
     /// therefore keeps both of its alternatives.
-    fn unfolded_false(&mut self) -> Lowered<Register> {
+    pub(super) fn unfolded_false(&mut self) -> Lowered<Register> {
         let never = self.constant(0, RegisterType::Boolean)?;
         self.emit(Operation::Binary(BinaryOperation::And, never, never), RegisterType::Boolean)
     }

@@ -159,9 +159,12 @@ impl Lowerer<'_> {
 
     /// Leaves the rows where `condition` holds to the tree-walking evaluator, also inside `try`.
     fn defer_where(&mut self, condition: Register) -> Lowered<()> {
-        let caught = self.guards.caught.take();
-        self.fail_where(condition)?;
-        self.guards.caught = caught;
+        let rows = self.within(condition)?;
+        if self.bits(rows) != Some(0) {
+            let outer = self.guards.active.replace(rows);
+            self.free_call(ExpensiveFunction::Defer, &[], RegisterType::Boolean)?;
+            self.guards.active = outer;
+        }
         Ok(())
     }
 

@@ -69,8 +69,14 @@ impl Lowerer<'_> {
                 None => Some(self.constant(1, RegisterType::Boolean)?),
             },
         };
-        let never = self.constant(0, RegisterType::Boolean)?;
+        let never = self.absent_flag()?;
         Ok(Term { register: null.unwrap_or(never), null: None })
+    }
+
+    /// Returns the null flag of a value that has none. The value may still be null in a row that a loop defers, so the
+    /// alternative for that case must stay, and contribute to the result type.
+    fn absent_flag(&mut self) -> Lowered<Register> {
+        if self.formula.names().has_loops { self.unfolded_false() } else { self.constant(0, RegisterType::Boolean) }
     }
 
     pub(super) fn coalesce(&mut self, nodes: &[Node]) -> Lowered<Term> {
@@ -79,7 +85,7 @@ impl Lowerer<'_> {
         // `null` is true in the rows where all arguments so far are null.
         let mut null = always;
         let mut found: Option<Term> = None;
-        for node in nodes {
+        for (index, node) in nodes.iter().enumerate() {
             let (next, assigned) = self.branch(null, node)?;
             self.join(Term { register: null, null: None }, &assigned, &BTreeMap::new())?;
             let Some(next) = next else { continue };
@@ -90,7 +96,8 @@ impl Lowerer<'_> {
                     Term { register: self.select(null, next.register, before.register)?, null: None }
                 }
             });
-            null = self.both(null, next.null.unwrap_or(never))?;
+            let absent = if index + 1 < nodes.len() { self.absent_flag()? } else { never };
+            null = self.both(null, next.null.unwrap_or(absent))?;
         }
         let Some(found) = found else { return untyped("coalesce is null in every row") };
         Ok(Term { null: (null != never).then_some(null), ..found })
