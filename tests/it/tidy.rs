@@ -236,7 +236,9 @@ fn public_type_names_are_unique() {
 const LAYERS: &[(&str, &[&str])] = &[
     ("spec", &[]),
     ("kernel", &["spec"]),
-    ("formula", &["kernel"]),
+    ("wasm", &["kernel"]),
+    ("syntax", &["kernel"]),
+    ("formula", &["syntax", "wasm"]),
     ("engine", &["formula"]),
     ("pages", &["kernel"]),
     ("table-base", &["kernel"]),

@@ -16,6 +16,7 @@
 
 mod calls;
 mod dictionary;
+mod elements;
 mod grid;
 mod inputs;
 mod interpreter;
@@ -23,6 +24,7 @@ mod interpreter;
 mod jit;
 mod joined;
 mod lanes;
+mod loops;
 mod mixed;
 mod plan;
 mod ranges;
@@ -127,6 +129,7 @@ impl Engine {
     pub fn new(plan: &Arc<Plan>) -> Self {
         let mut registers = Registers::default();
         registers.wide.calls = plan.call_context();
+        registers.wide.loops.choice = plan.choice();
         Self {
             plan: Arc::clone(plan),
             evaluator: plan.evaluator(),

@@ -3,7 +3,7 @@
 //!
 //! The language is that of evalexpr 11.3.1, and [`evalexpr::build_operator_tree`] is the only parser. In reading order:
 //!
-//! - [`limits`], [`scan`] and [`grammar`] reject unsafe input before the parser sees it.
+//! - [`quipu_syntax`] rejects unsafe input before the parser sees it.
 //! - [`definitions`] and [`modules`] provide user-defined functions.
 //! - [`resolve`] maps the spellings of a name to the variable in a [`NameTable`].
 //! - [`Formula`] is the parsed and validated tree; [`check`] and [`types`] check it against a symbol table, and
@@ -11,11 +11,11 @@
 //! - [`table`] defines each built-in function, with the types of [`functions`] and [`lowering`]; [`operators`] defines
 //!   the operators.
 //! - The [`Evaluator`] runs a [`program`] one [`row`] at a time, within a budget.
+//! - [`loop_syntax`], [`loop_bounds`] and [`loop_row`] parse, limit and run loops.
 //! - [`typed`] is the intermediate representation that the engine interprets or compiles.
 
 #![warn(missing_docs, unnameable_types)]
 
-mod call_sites;
 mod calls;
 mod check;
 mod conversions;
@@ -23,18 +23,18 @@ mod custom;
 mod dates;
 mod decimals;
 mod definitions;
-mod error;
 mod evaluate;
 mod functions;
-mod grammar;
 mod help;
-pub mod hostile;
+mod indexed;
 mod inlining;
 mod json;
 mod layout;
 mod library;
-mod limits;
 mod literal;
+mod loop_bounds;
+mod loop_row;
+mod loop_syntax;
 mod lowering;
 mod meter;
 mod modules;
@@ -47,9 +47,10 @@ mod patterns;
 mod pretty;
 mod program;
 mod pruning;
+mod quadrature;
 mod resolve;
+mod roots;
 mod row;
-mod scan;
 mod stack;
 mod table;
 mod tables;
@@ -61,11 +62,10 @@ pub mod typed;
 mod types;
 mod usage;
 mod value;
-#[cfg(feature = "wasm")]
-pub mod wasm;
 mod window_help;
 
-pub use call_sites::{CallSite, call_sites};
+use quipu_syntax::{error, grammar, limits, scan};
+
 pub use check::{ERRORS_EACH_MAX, Symbols, UnknownFunctionError, become_type, declare, element_types, function_named};
 pub use custom::{CustomFunction, CustomFunctionError, ValueRef};
 pub use definitions::Definitions;
@@ -73,6 +73,7 @@ pub use error::{ErrorCode, FormulaError};
 pub use evaluate::{Evaluator, ValueCharge};
 pub use functions::{Arguments, CONSTANTS, FunctionInfo, constant};
 pub use help::FunctionHelp;
+pub use indexed::IndexedValues;
 pub use library::{FunctionLibrary, add_needed, defined_name, split_definitions};
 pub use literal::parse_literal;
 pub use modules::{define_module, module_file, shown_definition};
@@ -80,6 +81,10 @@ pub use names::{NameTable, NamedColumn, viewed_column};
 pub use parse::Formula;
 pub use pruning::Conjuncts;
 pub use quipu_spec::evaluation::FormulaLimits;
+pub use quipu_syntax::call_sites::{CallSite, call_sites};
+pub use quipu_syntax::hostile;
+#[cfg(feature = "wasm")]
+pub use quipu_wasm as wasm;
 pub use table::FUNCTIONS;
 pub use types::FormulaType;
 pub use window_help::{WINDOW_FUNCTIONS, WindowFunctionInfo};

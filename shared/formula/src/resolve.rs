@@ -6,8 +6,8 @@ use super::error::echo;
 use super::functions;
 use super::lowering::Lowering;
 use super::names::{NameTable, NamedColumn, text_view};
-use super::scan::{FormulaToken, Kind, quoted_name};
-use super::tree::{NULL, SpecialCall, Tree, comparison_of, is_null, special_call, unwrapped, walk};
+use super::scan::{FormulaToken, Kind, NULL, quoted_name};
+use super::tree::{SpecialCall, Tree, comparison_of, is_null, special_call, unwrapped, walk};
 use super::types::literal_text;
 use super::value;
 use evalexpr::{Node, Operator, Value};
@@ -274,7 +274,7 @@ impl<'a> Resolver<'a> {
                     pending.extend([yes, no]);
                 }
                 Some(SpecialCall::Coalesce(values)) => pending.extend(values),
-                Some(SpecialCall::IsNull(_)) => {}
+                Some(SpecialCall::IsNull(_) | SpecialCall::Loop(_)) => {}
                 None => {
                     let column = self.column_of(node).filter(|column| column.has_text);
                     if let Some((column, read)) = column.zip(self.named.get_mut(&ptr::from_ref(node))) {
