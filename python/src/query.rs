@@ -33,7 +33,9 @@ pub(crate) fn variant<T: DeserializeOwned>(name: &str) -> serde_json::Result<T> 
 pub(crate) fn query(kind: &str, formula: Option<String>, inputs: CallInputs, keywords: &mut Keywords) -> Query {
     keywords.exclude("as", &["set"]);
     keywords.require("exact", "reduce");
-    keywords.require("by", "reduce");
+    if !keywords.has("sensitivity") {
+        keywords.require("by", "reduce");
+    }
     keywords.require("having", "by");
     let mut query = Query { formula: formula.filter(|formula| !formula.is_empty()), ..Query::default() };
     if kind == "map" {
@@ -58,6 +60,10 @@ pub(crate) fn query(kind: &str, formula: Option<String>, inputs: CallInputs, key
         query.rows = keywords.one("rows", parse::count);
         query.correlations = keywords.all("correlate", parse::correlation);
         query.method = keywords.one("method", variant).unwrap_or_default();
+        query.errors = keywords.flag("errors");
+        query.replicates = keywords.one("replicates", str::parse);
+        query.until = keywords.text("until");
+        query.sensitivity = keywords.flag("sensitivity");
     }
     query.lookups = lookups(inputs.lookups, keywords);
     query.variables = variables(inputs.variables, keywords);

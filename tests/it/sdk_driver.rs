@@ -49,6 +49,10 @@ fn call_sample(sample: Sample, call: &Value) -> Sample {
         "draw" => sample.draw(text(&call[1])),
         "correlate" => sample.correlate(text(&call[1])),
         "method" => sample.method(typed!(call[1])),
+        "errors" => sample.errors(),
+        "replicates" => sample.replicates(typed!(call[1])),
+        "until" => sample.until(text(&call[1])),
+        "sensitivity" => sample.sensitivity(),
         "seed" => sample.seed(typed!(call[1])),
         _ => call_any(sample, call),
     }

@@ -42,7 +42,7 @@ impl QueryRun {
         let Self { query, output, dataset, rejects, .. } = self;
         rejects.check(query.on_error)?;
         let file = output.file().map(Path::to_path_buf);
-        let plan = RowsPlan::new(context, !query.reduce.is_empty(), !query.by.is_empty(), output)?;
+        let plan = RowsPlan::new(context, query.reduces(), query.has_groups(), output)?;
         let (format, is_direct) = (plan.staged(context, dataset.clone())?.rows(), dataset.direct);
         let direct = DirectOutput { output: file.clone(), compression: None, dataset };
         let output = if is_direct { direct.output(format, &context.config().limits)? } else { None };
@@ -59,7 +59,7 @@ impl QueryRun {
         let Self { query, job, output, dataset, rejects, is_pipelined, is_verbose } = self;
         rejects.check(query.on_error)?;
         let (limit, partition_by) = (query.limit, dataset.partition_by.clone());
-        let plan = RowsPlan::new(context, !query.reduce.is_empty(), !query.by.is_empty(), output)?;
+        let plan = RowsPlan::new(context, query.reduces(), query.has_groups(), output)?;
         let plan = RowsPlan { limit, ..plan }.staged(context, dataset)?;
         let session = Session::open(context).await?;
         let start = if query.table.is_none() {
@@ -196,7 +196,7 @@ impl RowsPlan {
         }
         let mut encoder = self.encoder(session, &spec)?;
         let Self { format, output, staged, namespace, .. } = self;
-        let reduced = spec.reduces() && spec.by.is_empty();
+        let reduced = spec.reduces() && !spec.has_groups();
         if staged.as_ref().is_some_and(StagedOutput::takes_results) {
             if output.codec().is_some() && format != Format::Parquet {
                 return Err(Failure::usage("--compression of a directory applies only to Parquet"));

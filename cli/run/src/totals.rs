@@ -5,12 +5,20 @@ use crate::runner::{self, Submission};
 use crate::{Session, warnings};
 use quipu_api::driver::bind_totals_with;
 use quipu_spec::ids::JobId;
-use quipu_spec::job::JobSpec;
+use quipu_spec::job::{JobKind, JobSpec};
 
 /// Computes the column totals that `spec` uses, and binds their values in `spec`. The cluster must be able to read the
 /// job's tables.
 pub(crate) async fn bind(session: &Session, spec: &mut JobSpec, no_wait: bool) -> Result<(), Failure> {
-    bind_totals_with(&*session.service, spec, &session.formula_limits, |job| run(session, job, no_wait)).await
+    let has_rule = spec.uncertainty.until.is_some();
+    bind_totals_with(&*session.service, spec, &session.formula_limits, |job| run(session, job, no_wait)).await?;
+    if let JobKind::Sample { rows, .. } = spec.kind
+        && has_rule
+        && spec.uncertainty.until.is_none()
+    {
+        session.ui.say_unless_quiet(format_args!("note: --until holds at {rows} draws"));
+    }
+    Ok(())
 }
 
 /// Runs a job that computes totals, and returns its id and its output.

@@ -154,6 +154,30 @@ impl Sample {
         self
     }
 
+    /// Adds `stderr(NAME)`, `ci_low(NAME)` and `ci_high(NAME)` to each mean, probability and quantile.
+    pub fn errors(mut self) -> Self {
+        self.query.errors = true;
+        self
+    }
+
+    /// Divides the draws into independent parts, whose spread gives the errors for any sampling method.
+    pub fn replicates(mut self, count: u32) -> Self {
+        self.query.replicates = Some(count);
+        self
+    }
+
+    /// Stops at the first of 65,536, 131,072, .. draws at which a condition such as `stderr(p) < 0.01 * p` holds.
+    pub fn until(mut self, condition: impl Into<String>) -> Self {
+        self.query.until = Some(condition.into());
+        self
+    }
+
+    /// Gives a row for each input, with its first-order and total Sobol index and their errors.
+    pub fn sensitivity(mut self) -> Self {
+        self.query.sensitivity = true;
+        self
+    }
+
     /// Sets the seed of the draws. The default is 0.
     pub fn seed(mut self, seed: u64) -> Self {
         self.query.seed = seed;

@@ -12,7 +12,8 @@ use quipu_spec::dataset::{DatasetCommit, DatasetSink};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{
-    JobKind, JobSpec, RowDraws, SampleMethod, SortKey, SymbolPolicy, TableFormat, TableInput, TableSchema,
+    JobKind, JobSpec, RowDraws, SampleMethod, SortKey, StopRule, SymbolPolicy, TableFormat, TableInput, TableSchema,
+    Uncertainty,
 };
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
 use quipu_spec::query::{JobSources, Query, QueryFormula, QueryLookup, QueryOutput};
@@ -48,6 +49,12 @@ pub fn lower_without_row_limit(query: &Query) -> Result<JobSpec, CompileError> {
         lets: query.lets.clone(),
         lookups: query.lookups.iter().map(|(name, lookup)| (name.clone(), unresolved_lookup(lookup))).collect(),
         over: if query.rows.is_some() { query.over.clone() } else { Vec::new() },
+        uncertainty: Uncertainty {
+            errors: query.errors,
+            replicates: query.replicates,
+            until: query.until.clone().map(|condition| StopRule { condition, ..StopRule::default() }),
+            sensitivity: query.sensitivity,
+        },
         draws: (is_map && !query.draws.is_empty())
             .then(|| RowDraws { seed: query.seed, variables: query.draws.clone() }),
         select: query.select.clone(),
@@ -59,7 +66,7 @@ pub fn lower_without_row_limit(query: &Query) -> Result<JobSpec, CompileError> {
         having: query.having.clone(),
         order_by: query.order_by.clone(),
         sort: query.sort.clone(),
-        limit: if query.by.is_empty() { None } else { query.limit },
+        limit: if query.has_groups() { query.limit } else { None },
         sources: sources(query),
         ..JobSpec::new(kind(query))
     };
@@ -68,7 +75,7 @@ pub fn lower_without_row_limit(query: &Query) -> Result<JobSpec, CompileError> {
     spec.totals_in_lookup_keys = may_call_in_lookup_key(&spec);
     check_nesting(&spec, &FormulaLimits::CEILING)?;
     apply_order_by(&mut spec)?;
-    if spec.reduces() && spec.by.is_empty() && (query.limit.is_some() || !spec.sort.is_empty()) {
+    if spec.reduces() && !spec.has_groups() && (query.limit.is_some() || !spec.sort.is_empty()) {
         let message = if query.limit.is_none() && query.sort.is_empty() {
             "--order-by has nothing to order: there is no window function or --unique, and --reduce without --by has one \
              result"
@@ -95,6 +102,7 @@ fn check(query: &Query) -> Result<(), CompileError> {
     let origins = [query.table.is_some(), query.points.is_some(), query.rows.is_some(), is_grid];
     let mut tables = query.table.iter().chain(&query.points).chain(query.lookups.values().map(|own| &own.table));
     let has_design = !query.correlations.is_empty() || query.method != SampleMethod::default();
+    let has_uncertainty = query.errors || query.replicates.is_some() || query.until.is_some() || query.sensitivity;
     let problem = if origins.iter().filter(|is_given| **is_given).count() > 1 {
         "the rows of a query come from only one of table, points, rows and over"
     } else if tables.any(|table| table.paths.is_empty()) {
@@ -105,6 +113,8 @@ fn check(query: &Query) -> Result<(), CompileError> {
         "draws need a table, or a number of rows"
     } else if query.rows.is_none() && has_design {
         "correlations and method apply only to a sample, which has a number of rows"
+    } else if query.rows.is_none() && has_uncertainty {
+        "errors, replicates, until and sensitivity apply only to a sample, which has a number of rows"
     } else if unique_keys(query).is_some_and(|keys| keys.iter().any(|key| key == "*")) {
         "unique takes either keys or the whole row"
     } else if query.limit == Some(0) {

@@ -115,7 +115,7 @@ pub(crate) fn set_results(spec: &mut JobSpec, entries: &[ResultEntry]) {
 }
 
 /// Appends each `hidden` aggregate that `aggregates` lacks.
-fn add_hidden(aggregates: &mut Vec<Aggregate>, mut hidden: Vec<Aggregate>, spec: &JobSpec) {
+pub(crate) fn add_hidden(aggregates: &mut Vec<Aggregate>, mut hidden: Vec<Aggregate>, spec: &JobSpec) {
     // Add a hidden `count` for each `distinct` in a grouped job. The estimate of distinct values is capped at the
     // number of values, which only this count provides.
     let distinct =

@@ -18,7 +18,7 @@ use serde::Serialize;
 /// One stage of a query. It waits for the stages before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlanStage {
-    /// The kind of stage: `window`, `totals`, `result`, `merge` or `commit`.
+    /// The kind of stage: `window`, `totals`, `until`, `result`, `merge` or `commit`.
     pub kind: &'static str,
     /// The stage's operations, in order.
     pub steps: Vec<PlanOperation>,
@@ -76,9 +76,11 @@ fn stages(
 ) -> Result<Vec<PlanStage>, PlanError> {
     let (last, passes) = with_placeholders(spec, limits)?;
     let mut stages = Vec::new();
-    for job in passes.iter().map(|pass| &pass.job) {
-        let mut stage = begin_stage("totals", job, tables, limits, &mut stages)?;
+    for pass in &passes {
+        let (kind, job) = (if pass.condition().is_some() { "until" } else { "totals" }, &pass.job);
+        let mut stage = begin_stage(kind, job, tables, limits, &mut stages)?;
         stage.push("reduce", job.aggregates.iter().filter_map(|total| total.name.clone()));
+        stage.push("test", pass.condition().map(|text| format!("{text}, doubling the rows until it holds")));
         stages.push(stage);
     }
     let mut stage = begin_stage("result", &last, tables, limits, &mut stages)?;
@@ -86,6 +88,9 @@ fn stages(
         |own: &QueryFormula| own.name.as_ref().map_or(own.formula.clone(), |name| format!("{name} = {}", own.formula));
     stage.push("group", query.by.iter().map(named));
     stage.push("reduce", query.reduce.iter().map(named));
+    stage.push("reduce", query.sensitivity.then(|| "Sobol indices".into()));
+    let replicates = spec.uncertainty.replicate_count().map(|count| format!("from {count} replicates"));
+    stage.push("errors", replicates.or_else(|| query.errors.then(|| "from independent rows".into())));
     let mut limited = spec.clone();
     limit_rows(&mut limited, query.limit);
     if query.output.is_some() && (limited.reduces() || limited.selects_rows()) {

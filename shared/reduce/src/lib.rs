@@ -18,6 +18,7 @@
 mod aggregators;
 mod bounded;
 mod cells;
+mod confidence;
 mod decimals;
 mod encoding;
 mod error;
@@ -47,6 +48,7 @@ mod wide;
 mod tests;
 
 pub use aggregators::VALUES_KEPT_MAX;
+pub use confidence::{ErrorBar, finite_floats, number_of, sobol_sums};
 pub use error::ReduceError;
 pub use groups::{
     CompactedRuns, GroupPlan, GroupReducers, GroupSummary, KeyRanges, KeySamples, RowsSink, RunFile, RunIndex,

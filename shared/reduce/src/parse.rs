@@ -163,7 +163,11 @@ pub fn aggregate_name(aggregate: &Aggregate) -> String {
 }
 
 fn written(reduction: &Reduction, mut arguments: Vec<String>) -> String {
-    let method_name = |method| METHODS[1..].iter().find(|(_, known)| *known == method).map(|(name, _)| *name);
+    let method_name = |method| match method {
+        QuantileMethod::CiLow => Some("ci_low"),
+        QuantileMethod::CiHigh => Some("ci_high"),
+        _ => METHODS[1..].iter().find(|(_, known)| *known == method).map(|(name, _)| *name),
+    };
     match *reduction {
         Reduction::Quantile(p) => arguments.push(p.to_string()),
         Reduction::QuantileBy { p, method, exact } => {

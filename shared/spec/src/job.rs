@@ -16,6 +16,7 @@ mod schedule;
 mod schema;
 mod symbols;
 mod table;
+mod uncertainty;
 
 pub use crate::table_input::{FileVersion, TableInput};
 pub use axis::{Axis, AxisValues};
@@ -29,6 +30,9 @@ pub use scalar::{Scalar, float_name, named_float};
 pub use schedule::{MissedRuns, Overlap, ScheduleSpec};
 pub use symbols::{Division, FunctionSet, SymbolPolicy};
 pub use table::*;
+pub use uncertainty::{
+    ERROR_FUNCTIONS, INDEX_COLUMNS, INPUT_COLUMN, OUTPUT_COLUMN, StopRule, StopStage, Uncertainty, error_columns,
+};
 
 use crate::dataset::{DatasetCommit, DatasetRead, DatasetSink};
 use crate::lookup::JobLookup;
@@ -97,6 +101,9 @@ pub struct JobSpec {
     /// For a `sample`: axes, at each point of which the same draws are made.
     #[serde(default)]
     pub over: Vec<Axis>,
+    /// For a `sample`: its error bars, stopping rule and sensitivity analysis.
+    #[serde(default, skip_serializing_if = "Uncertainty::is_default")]
+    pub uncertainty: Uncertainty,
     /// For a `map`: random variables of its rows.
     #[serde(default)]
     pub draws: Option<RowDraws>,
@@ -212,6 +219,7 @@ impl JobSpec {
             lookups: BTreeMap::new(),
             totals_in_lookup_keys: false,
             over: Vec::new(),
+            uncertainty: Uncertainty::default(),
             draws: None,
             select: Vec::new(),
             aggregates: Vec::new(),
@@ -264,7 +272,12 @@ impl JobSpec {
 
     /// Returns whether the job reduces its rows.
     pub fn reduces(&self) -> bool {
-        !(self.reductions.is_empty() && self.aggregates.is_empty() && self.by.is_empty())
+        !self.reductions.is_empty() || !self.aggregates.is_empty() || self.has_groups()
+    }
+
+    /// Returns whether the job reduces its rows to a table, with a row for each group.
+    pub fn has_groups(&self) -> bool {
+        !self.by.is_empty() || self.uncertainty.sensitivity
     }
 
     /// Returns whether the job sorts rows, as opposed to groups.
@@ -356,7 +369,8 @@ impl JobSpec {
         // A sort key that is a plain name refers to a column directly, and so is not a formula.
         let is_formula = |key: &&SortKey| key.column.contains(|c| "(+-*/%^<>=!&|.".contains(c));
         let ordered = sort.iter().filter(is_formula).chain(&self.order_by).map(|key| &key.column);
-        let filters = self.having.iter().chain(self.unique.iter().flatten());
+        let until = self.uncertainty.until.iter().map(|rule| &rule.condition);
+        let filters = self.having.iter().chain(until).chain(self.unique.iter().flatten());
         self.kind.formulas().chain(named.chain(reduced).chain(filters).chain(ordered).map(String::as_str))
     }
 
@@ -379,7 +393,7 @@ impl JobSpec {
         if self.sink.is_some() {
             return ResultFormat::Ndjson;
         }
-        if self.reduces() && self.by.is_empty() {
+        if (self.reduces() && !self.has_groups()) || self.uncertainty.condition_in(StopStage::Trial).is_some() {
             return ResultFormat::Json;
         }
         if matches!(self.kind, JobKind::Eval { .. }) {

@@ -41,6 +41,20 @@ pub struct Query {
     pub correlations: Vec<Correlation>,
     /// How the draws of a `sample` are spread.
     pub method: SampleMethod,
+    /// Adds a standard error and a 95 % confidence interval to the means, probabilities and quantiles of a `sample`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub errors: bool,
+    /// Divides the draws of a `sample` into this many independent parts, whose spread gives the errors. It implies `errors`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(minimum = 2, maximum = 1_024))]
+    pub replicates: Option<u32>,
+    /// Stops a `sample` at the first of 65,536, 131,072, .. draws at which this formula over its results and their errors
+    /// is true. `rows` is the maximum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
+    /// Gives the first-order and total Sobol indices of a `sample`, with their errors, in place of its rows.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sensitivity: bool,
     /// Values for the empty cells of columns of `table`.
     #[serde(with = "shorthand::literals")]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, shorthand::PlainOrTagged>))]
@@ -121,6 +135,18 @@ pub struct Query {
     pub deadline_ms: Option<u64>,
     /// Scheduling and retention options.
     pub queue: QueueOptions,
+}
+
+impl Query {
+    /// Returns whether the query reduces its rows.
+    pub fn reduces(&self) -> bool {
+        !self.reduce.is_empty() || self.sensitivity
+    }
+
+    /// Returns whether the query's result has a row for each group.
+    pub fn has_groups(&self) -> bool {
+        !self.by.is_empty() || self.sensitivity
+    }
 }
 
 /// A group key or a result.

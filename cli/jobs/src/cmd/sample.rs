@@ -22,7 +22,10 @@ Examples:
   quipu sample 's * math::exp(z)' -n 1_000_000 --seed 3 -v s=100.0 --draw 'z=normal(0,0.2)' \\
       --reduce 'quantile(0.05),quantile(0.95)'
   quipu sample 'a + b' -n 65536 --draw 'a=normal(5,1)' --draw 'b=lognormal(1,0.3)' \\
-      --correlate a,b=0.7 --method sobol --reduce mean,stddev")]
+      --correlate a,b=0.7 --method sobol --reduce mean,stddev
+  quipu sample 'x > 3' -n 100_000_000 --draw 'x=normal(0,1)' --reduce p=mean --errors \\
+      --until 'stderr(p) < 0.05 * p'
+  quipu sample 'a * b' -n 65536 --draw 'a=normal(5,1)' --draw 'b=uniform(1,2)' --sensitivity")]
 pub struct SampleArgs {
     #[command(flatten)]
     pub(crate) job: SampleJob,
@@ -84,6 +87,31 @@ pub struct SampleJob {
     #[arg(long, value_name = "S", default_value_t = 0)]
     seed: u64,
 
+    /// Add a standard error and a 95 % confidence interval to means, probabilities and quantiles
+    ///
+    /// A result NAME is followed by stderr(NAME), ci_low(NAME) and ci_high(NAME). Other estimates, and the methods latin
+    /// and sobol, need --replicates.
+    #[arg(long)]
+    errors: bool,
+
+    /// Divide the N draws into R independent parts, whose spread gives the errors; implies --errors
+    #[arg(long, value_name = "R")]
+    replicates: Option<u32>,
+
+    /// Stop once the results are precise enough, as in 'stderr(p) < 0.01 * p'; N is the maximum
+    ///
+    /// The condition is tested at 65536, 131072, .. draws, and must hold in every group. The output equals that of a run
+    /// with that number of draws.
+    #[arg(long, value_name = "CONDITION", value_parser = argv::formula)]
+    until: Option<String>,
+
+    /// Give each draw's share of the formula's variance: its first-order and total Sobol index, with errors
+    ///
+    /// Draws that are correlated or read each other count as one input. For D inputs, the formula is evaluated N * (D + 2)
+    /// times.
+    #[arg(long, conflicts_with = "reduce")]
+    sensitivity: bool,
+
     #[command(flatten)]
     pub(crate) common: RowJobArgs,
 }
@@ -131,6 +159,10 @@ impl QueryArgs for SampleJob {
             draws: self.draws.clone(),
             correlations: self.correlations.clone(),
             method: self.method.into(),
+            errors: self.errors,
+            replicates: self.replicates,
+            until: self.until.clone(),
+            sensitivity: self.sensitivity,
             over: self.over.clone(),
             ..self.common.query(self.formula.as_ref())?
         })

@@ -131,7 +131,8 @@ fn result(
     limit: ResultLimit,
     permit: Option<NamespacePermit>,
 ) -> Result<PassEnd, ReduceError> {
-    let result = match reducers.groups() {
+    let table = if entry.admitted.shape.is_table() { reducers.groups() } else { None };
+    let result = match table {
         Some(groups) if entry.recheck.is_some() => {
             let mut hasher = blake3::Hasher::new();
             entry.admitted.shape.write_groups(groups, limit.bytes_max, &mut |bytes| {

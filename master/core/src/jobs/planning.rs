@@ -16,7 +16,7 @@ use crate::jobs::opening::JobOpener;
 use crate::jobs::submission::{JobOrigin, new_job, to_json};
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_calc::estimates::estimate_warnings;
-use quipu_calc::totals::{TotalsPass, unbound_total, with_placeholders};
+use quipu_calc::totals::{TotalsPass, unbound_total, unmet_warning, with_placeholders};
 use quipu_master_store::command::{Command, CommandOutcome, NewJob, PlanStep};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{JobRecord, ResultHead};
@@ -90,7 +90,8 @@ impl JobOpener {
         let rows = if spec.is_unresolved() {
             admission.check_unresolved(spec).map(|()| None)?
         } else {
-            rows(&admission.admit(&with_placeholders(spec, limits)?.0)?)
+            let admitted = admission.admit(&with_placeholders(spec, limits)?.0)?;
+            if spec.uncertainty.until.is_some() { None } else { rows(&admitted) }
         };
         Ok(CheckedJob { spec: Arc::new(spec.clone()), rows, admitted: None })
     }
@@ -150,6 +151,7 @@ impl JobOpener {
             Some(_) => return Err(ServiceError::new(Code::TooManyVariables, "the totals of the job are too large")),
             None => return Ok(()),
         }
+        add_warnings(spec, Vec::from_iter(unmet_warning(spec)))?;
         add_warnings(spec, estimate_warnings(&record.estimates.unwrap_or_default()))
     }
 

@@ -43,7 +43,7 @@ impl Admission {
         let gets_run = sink.run.is_empty() && spec.worker_commits();
         let problem = if !has_rows || !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
             "takes the rows or groups of a map, sweep or sample as parquet, csv or ndjson".into()
-        } else if spec.reduces() && spec.by.is_empty() {
+        } else if spec.reduces() && !spec.has_groups() {
             "takes rows or groups, and --reduce without --by has one result".into()
         } else if !sink.folder.ends_with('/') || sink.folder.starts_with("http") {
             "is a shared directory or one in object storage, with a trailing slash".into()

@@ -147,6 +147,8 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
                         SampleMethod::Latin => { (setting("Method", html! { "Latin hypercube" })) }
                         SampleMethod::Sobol => { (setting("Method", html! { "Sobol sequence" })) }
                     }
+                    @if let Some(count) = spec.uncertainty.replicate_count() { (setting("Replicates", html! { (count) })) }
+                    @if let Some(rule) = &spec.uncertainty.until { (setting("Until", html! { code { (rule.condition) } })) }
                     (setting("Seed", html! { (seed) }))
                     @if !formula.is_empty() { (setting("Result", html! { code { (name) } })) }
                 }
@@ -163,6 +165,8 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
                         @if at > 0 || !spec.reductions.is_empty() { ", " }
                         code { (aggregate_name(aggregate)) }
                     }
+                    @if spec.uncertainty.sensitivity { "Sobol indices" }
+                    @if spec.uncertainty.shows_errors() { " with errors" }
                     @if !spec.by.is_empty() { " by " code { (spec.by.join(", ")) } }
                     @if spec.exact { " (exact)" }
                 }))

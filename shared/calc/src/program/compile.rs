@@ -5,8 +5,11 @@ use super::draws::{DrawStep, latin_warning};
 use super::filter::Filter;
 use super::formulas::{FormulaSet, Reduced};
 use super::results::ResultShape;
+use super::sensitivity::Sensitivity;
 use super::sort_keys::HiddenKey;
 use super::totals::bind_windows;
+use super::uncertainty::{check_uncertainty, replicates_of};
+use super::until::unmet_warning;
 use super::windows::{WindowPass, has_window_call};
 use super::worker_spec::{lean, without_typed_nulls};
 use crate::error::CompileError;
@@ -21,7 +24,7 @@ use quipu_formula::{Definitions, Formula, FormulaLimits, Symbols};
 use quipu_reduce::{ColumnReducers, JobReducers, NamedResult, ReduceError, ReducerSet, reduction_name};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{ColumnType, JobKind, JobSpec, Reduction, RowFormat, SampleMethod};
+use quipu_spec::job::{Axis, ColumnType, JobKind, JobSpec, Reduction, RowFormat, SampleMethod};
 use quipu_table::columnar::{RowPredicate, nested_variables};
 use quipu_table::render::{
     KeyedWriter, MapRenderer, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer,
@@ -47,7 +50,7 @@ fn check_fields(spec: &JobSpec) -> Result<(), CompileError> {
         "eval" if !spec.lookups.is_empty() => "eval has no rows; lookups are for map, sweep and sample",
         kind if kind != "sample" && !spec.over.is_empty() => "only a sample is swept with over",
         kind if kind != "map" && spec.draws.is_some() => "only a map has draws beside its rows",
-        kind if (kind == "eval" || (spec.reduces() && spec.by.is_empty()))
+        kind if (kind == "eval" || (spec.reduces() && !spec.has_groups()))
             && (spec.limit.is_some() || !spec.sort.is_empty()) =>
         {
             "a job sorts and limits only rows or groups (--by)"
@@ -81,6 +84,14 @@ fn check_fields(spec: &JobSpec) -> Result<(), CompileError> {
         _ => return Ok(()),
     };
     Err(refuse(Code::BadField)(&message))
+}
+
+/// Repeats a sample at each point of the axes, if there are any.
+fn swept(sample: SampleSource, axes: &[Axis]) -> Result<Box<dyn RowSource>, CompileError> {
+    Ok(match axes {
+        [] => Box::new(sample),
+        axes => Box::new(SweptSample::new(axes, sample).map_err(|error| refuse(Code::BadAxis)(&error))?),
+    })
 }
 
 pub(super) fn refuse(code: Code) -> impl Fn(&dyn Display) -> CompileError {
@@ -143,6 +154,7 @@ pub struct JobProgram {
     header: Vec<u8>,
     pub(super) reducers: Option<JobReducers>,
     pub(super) shape: Arc<ResultShape>,
+    pub(super) sensitivity: Option<Sensitivity>,
     /// For an `eval` job, its number of formulas and the text of the first `FORMULAS_NOTED_MAX` formulas.
     pub(super) batch: (u64, Vec<String>),
 }
@@ -162,6 +174,7 @@ impl JobProgram {
     /// Returns the first error in the spec.
     pub fn compile(spec: &JobSpec, limits: &FormulaLimits, tier: TierChoice) -> Result<Self, CompileError> {
         check_fields(spec)?;
+        check_uncertainty(spec, limits)?;
         let spec = &*with_complete_groups(spec);
         if !has_window_call(spec) {
             return Self::compile_bound(spec, limits, tier);
@@ -213,6 +226,7 @@ impl JobProgram {
             header: Vec::new(),
             reducers: None,
             shape: Arc::default(),
+            sensitivity: None,
             batch: (0, Vec::new()),
         };
         match &spec.kind {
@@ -233,17 +247,19 @@ impl JobProgram {
             }
             JobKind::Sample { formula, name, rows, seed, draws, correlations, method } => {
                 let source = SampleSource::new(draws, *rows, *seed)
-                    .and_then(|source| source.spread(*method).correlate(correlations))
+                    .and_then(|source| source.replicated(replicates_of(spec)).spread(*method).correlate(correlations))
                     .map_err(|error| refuse(Code::BadDraw)(&error))?;
                 if *method == SampleMethod::Latin {
                     job.draw_notes.extend(latin_warning(&source));
                 }
-                job.take_source(match &spec.over[..] {
-                    [] => Box::new(source),
-                    axes => Box::new(SweptSample::new(axes, source).map_err(|error| refuse(Code::BadAxis)(&error))?),
-                });
+                job.draw_notes.extend(unmet_warning(spec));
+                let second = if spec.uncertainty.sensitivity { source.second().zip(replicates_of(spec)) } else { None };
+                job.take_source(swept(source, &spec.over)?);
                 job.take_draw_steps(draws, correlations, tier)?;
                 job.take_formulas(formula, name, None, tier)?;
+                if let Some((second, replicates)) = second {
+                    job.take_sensitivity((draws, correlations), swept(second, &spec.over)?, replicates)?;
+                }
             }
             JobKind::Map { formula, condition, name, schema, .. } => {
                 check_schema(schema).map_err(|error| refuse(Code::BadSchema)(&error))?;
@@ -334,6 +350,7 @@ impl JobProgram {
             && spec.null_types.is_empty()
             && spec.lookups.is_empty()
             && spec.draws.is_none()
+            && spec.uncertainty.is_default()
             && spec.drop.is_empty()
             && spec.rename.is_empty()
             && !reads_row_number(&spec);
@@ -617,7 +634,10 @@ impl JobProgram {
     /// Returns the expected cost of a generated row on one core, in nanoseconds.
     pub fn row_cost_ns(&self) -> f64 {
         let derived: f64 = self.draw_steps.iter().map(|(_, step)| step.cost_ns()).sum();
-        self.formulas.as_ref().map_or(0.0, FormulaSet::cost_ns) + derived + SOURCE_NS * self.columns.len() as f64
+        let evaluations = self.sensitivity.as_ref().map_or(1, Sensitivity::evaluations) as f64;
+        evaluations * self.formulas.as_ref().map_or(0.0, FormulaSet::cost_ns)
+            + derived
+            + SOURCE_NS * self.columns.len() as f64
     }
 
     /// Returns a description of how the formulas are evaluated, and the columns that they read. Returns `None` for an

@@ -2,6 +2,7 @@
 
 use super::compile::refuse;
 use super::edits::check_column_name;
+use super::error_bars::{ErrorPlan, replicate_key};
 use super::sheet::{Sheet, SheetFormula, ValueSource, WITNESS, formulas_of, own_name};
 use super::{CompileError, JobProgram};
 use crate::estimates::as_computed;
@@ -12,7 +13,7 @@ use quipu_reduce::{
     median_option, result_type, split_list,
 };
 use quipu_spec::error::Code;
-use quipu_spec::job::{Aggregate, ColumnType, JobSpec, Reduction};
+use quipu_spec::job::{Aggregate, ColumnType, JobSpec, Reduction, StopStage};
 use quipu_table::is_identifier;
 use std::collections::HashSet;
 
@@ -29,7 +30,7 @@ impl JobProgram {
         let named = self.spec.aggregates.iter().map(|aggregate| median_option(aggregate.clone(), is_variable));
         let all: Vec<Aggregate> = plain.chain(named).collect();
         check_aggregates(&all).map_err(|error| refuse(error.code())(&error))?;
-        if all.is_empty() && !self.spec.by.is_empty() {
+        if all.is_empty() && !self.spec.by.is_empty() && !self.spec.uncertainty.sensitivity {
             return Err(refuse(Code::BadReduction)(&"groups need a reduction, such as count (--reduce)"));
         }
         Ok(all)
@@ -119,7 +120,11 @@ impl JobProgram {
         let mut types = Vec::new();
         for SheetFormula { name, plan, ty, .. } in columns.iter().map(|formula| &sheet.formulas[*formula]) {
             let in_groups = || ty.or(plan.aggregated_type()).ok_or_else(|| untyped(name));
-            types.push(if keys.is_empty() { *ty } else { Some(in_groups()?) });
+            types.push(if keys.is_empty() && self.spec.uncertainty.replicates.is_none() {
+                *ty
+            } else {
+                Some(in_groups()?)
+            });
         }
         Ok(SheetReduction { columns, types, results, keys })
     }
@@ -165,6 +170,15 @@ impl SheetReduction {
         keys.chain(self.results.iter().map(|result| (result.name.clone(), ty(result)))).collect()
     }
 
+    /// Plans the error bars, if the job needs any, and adds their hidden aggregates.
+    pub(super) fn plan_errors(&mut self, job: &JobProgram) -> Result<Option<ErrorPlan>, CompileError> {
+        let options = &job.spec.uncertainty;
+        if !options.shows_errors() && options.condition_in(StopStage::Trial).is_none() {
+            return Ok(None);
+        }
+        job.plan_errors(&self.output_columns()[..self.keys.len()], &mut self.results, &self.types).map(Some)
+    }
+
     pub(super) fn reducers(
         self,
         spec: &JobSpec,
@@ -172,11 +186,13 @@ impl SheetReduction {
         inputs: &[String],
     ) -> Result<JobReducers, ReduceError> {
         let Self { types, results, keys, .. } = self;
+        let replicate = spec.uncertainty.replicates.map(|_| replicate_key());
+        let keys = Vec::from_iter(keys.into_iter().map(|(name, _, ty)| (name, ty)).chain(replicate));
         if keys.is_empty() {
             return ColumnReducers::new(results, &types, inputs, spec.exact).map(JobReducers::Several);
         }
         let plan = GroupPlan {
-            keys: keys.into_iter().map(|(name, _, ty)| (name, ty)).collect(),
+            keys,
             columns: types.into_iter().flatten().collect(),
             results,
             format: spec.format,

@@ -2,20 +2,25 @@
 //! the groups.
 
 use super::compile::refuse;
+use super::error_bars::{ErrorPlan, cell_of};
 use super::sort_keys::{no_sort_column, too_many_sort_formulas};
 use super::sorted_rows::{SortColumn, SortedRows, rows_of};
+use super::until::MET;
 use super::{CompileError, JobProgram};
 use crate::ordering::{bare_key, is_computation, position_of};
 use quipu_engine::{Engine, Plan};
-use quipu_formula::{Evaluator, Formula, FormulaLimits, NameTable, Symbols, become_type};
-use quipu_reduce::{GroupReducers, JobReducers, REDUCTIONS_MAX, ReduceError, RowsSink, column_of_values, scalar_json};
+use quipu_formula::{Evaluator, Formula, FormulaError, FormulaLimits, NameTable, Symbols, become_type};
+use quipu_reduce::{
+    GroupReducers, JobReducers, REDUCTIONS_MAX, ReduceError, RowsSink, column_of_values, result_type, scalar_json,
+};
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{
-    ColumnType, OnError, ResultEstimates, ResultFormula, RowFormat, Scalar, SortKey, SymbolPolicy, named_float,
+    ColumnType, ERROR_FUNCTIONS, OnError, Reduction, ResultEstimates, ResultFormula, RowFormat, Scalar, SortKey,
+    StopStage, SymbolPolicy, error_columns, named_float,
 };
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
 /// The name that messages use for the condition that filters groups.
@@ -27,9 +32,14 @@ pub type GroupBlockSink<'a> = &'a mut dyn FnMut(Block) -> Result<(), ReduceError
 /// The plan that turns a job's aggregates into its results. By default the results are the aggregates themselves.
 #[derive(Debug, Default)]
 pub struct ResultShape {
-    /// The names and types of the group keys, the aggregates and the result formulas, in that order. A type is `None`
-    /// if it depends on the rows, or if the result is not a single value.
+    /// The names and types of the group keys, the aggregates, the error bars and the result formulas, in that order. A
+    /// type is `None` if it depends on the rows, or if the result is not a single value.
     columns: Vec<(String, Option<ColumnType>)>,
+    /// The number of group keys.
+    keys: usize,
+    errors: Option<Box<ErrorPlan>>,
+    /// Whether the only result is whether the last formula, a stopping rule's condition, holds in all groups.
+    is_trial: bool,
     /// The plans of the result formulas. Each formula reads only columns that precede its own column.
     formulas: Vec<Arc<Plan>>,
     /// The indexes in `columns` of the output columns. Empty if the output is simply the group keys and aggregates.
@@ -78,18 +88,44 @@ pub(crate) fn scalar_of_json(value: &Value, ty: Option<ColumnType>) -> Scalar {
     scalar
 }
 
+/// Wraps the error of a formula over results. An error bar that the job lacks looks like a call of an unknown function.
+fn formula_error(text: &str, mut error: FormulaError) -> CompileError {
+    let is_named = |function: &&str| error.message.contains(*function);
+    if error.code == Code::UnknownFunction
+        && let Some(function) = ERROR_FUNCTIONS.into_iter().find(is_named)
+    {
+        error.message = format!(
+            "{function} takes the name of a result that has an error bar: a mean, probability or quantile of a sample with \
+             --errors, or another estimate with --replicates"
+        );
+    }
+    CompileError::Formula { text: text.to_owned(), error }
+}
+
 impl JobProgram {
     /// Plans the results of the job. The first `keys` entries of `columns` are the group keys, and the rest are the
     /// aggregates.
     pub(super) fn shape_of(
         &self,
-        columns: Vec<(String, Option<ColumnType>)>,
+        mut columns: Vec<(String, Option<ColumnType>)>,
         keys: usize,
+        errors: Option<ErrorPlan>,
     ) -> Result<ResultShape, CompileError> {
         let spec = &*self.spec;
-        let aggregates = keys..columns.len();
+        let aggregates = keys..columns.len() - errors.as_ref().map_or(0, |errors| errors.hidden);
+        let first_error = columns.len();
+        columns.extend(errors.iter().flat_map(ErrorPlan::names).map(|name| (name, Some(ColumnType::Float))));
+        let error_bars = first_error..columns.len();
+        let show = |shape: &mut ResultShape, index: usize| {
+            let named = |name| error_bars.clone().rfind(|own| shape.columns[*own].0 == name);
+            let own = error_columns(&shape.columns[index].0).map(named);
+            shape.output.extend([index].into_iter().chain(own.into_iter().flatten()));
+        };
         let mut shape = ResultShape {
             columns,
+            keys,
+            warnings: errors.iter().flat_map(|errors| errors.warnings.clone()).collect(),
+            errors: errors.map(Box::new),
             limit: spec.limit,
             on_error: spec.on_error,
             bindings: spec.bindings.clone(),
@@ -102,6 +138,7 @@ impl JobProgram {
             && spec.limit.is_none()
             && spec.having.is_none()
             && !is_edited
+            && shape.errors.is_none()
         {
             return Ok(shape);
         }
@@ -110,7 +147,7 @@ impl JobProgram {
         }
         shape.output.extend(0..keys);
         if spec.results.is_empty() {
-            shape.output.extend(aggregates.clone());
+            aggregates.clone().for_each(|index| show(&mut shape, index));
         }
         for ResultFormula { name, formula } in &spec.results {
             if shape.output.iter().any(|index| shape.columns[*index].0 == *name) {
@@ -122,7 +159,7 @@ impl JobProgram {
                     refuse(Code::BadName)(&format!("the result {name:.80} has no formula, and is not an aggregate"))
                 })?,
             };
-            shape.output.push(index);
+            show(&mut shape, index);
         }
         shape.having = spec.having.as_ref().map(|text| self.group_filter(&mut shape, text)).transpose()?;
         let names = Vec::from_iter(shape.output.iter().map(|index| shape.columns[*index].0.as_str()));
@@ -137,7 +174,47 @@ impl JobProgram {
             shape.hidden.extend(known.is_none().then_some(column));
             shape.sort.push(SortColumn { index, descending: key.descending });
         }
+        if let Some(condition) = spec.uncertainty.condition_in(StopStage::Trial) {
+            let column = self.add_result(&mut shape, "--until", condition, false)?;
+            if shape.formulas.last().and_then(|plan| plan.value_type().one()) != Some(ColumnType::Boolean) {
+                let message = "the condition (--until) is neither true nor false; write one like stderr(mean) < 0.01";
+                return Err(refuse(Code::ConditionNotBoolean)(&message));
+            }
+            shape.columns[column].1 = Some(ColumnType::Boolean);
+            // A formula that fails, as by dividing by a count of 0, may succeed with more draws.
+            shape = ResultShape {
+                is_trial: true,
+                output: vec![column],
+                names: vec![MET.into()],
+                on_error: OnError::Null,
+                ..shape
+            };
+        }
         if shape.hidden.len() > REDUCTIONS_MAX { Err(too_many_sort_formulas()) } else { Ok(shape) }
+    }
+
+    /// Plans the result formulas that can be evaluated for each replicate: those that read neither an error bar nor one of
+    /// the `irregular` aggregates, directly or through another formula.
+    pub(super) fn shape_of_replicates<'a>(
+        &'a self,
+        columns: Vec<(String, Option<ColumnType>)>,
+        mut irregular: Vec<&'a str>,
+    ) -> ResultShape {
+        let (bindings, limits) = (self.spec.bindings.clone(), self.limits.clone());
+        let mut shape = ResultShape { columns, on_error: OnError::Null, bindings, limits, ..ResultShape::default() };
+        for ResultFormula { name, formula } in self.spec.results.iter().take(REDUCTIONS_MAX) {
+            let Some(text) = formula else { continue };
+            let is_regular = |plan: &Plan| plan.formula().variables().iter().all(|read| !irregular.contains(&&**read));
+            let plan = self.plan_over(&mut shape, name, text).ok().map(|(plan, _)| plan).filter(is_regular);
+            match plan.and_then(|plan| Some((plan.value_type().in_groups()?, plan))) {
+                Some((ty, plan)) => {
+                    shape.columns.push((name.clone(), Some(ty)));
+                    shape.formulas.push(Arc::new(plan));
+                }
+                None => irregular.push(name),
+            }
+        }
+        shape
     }
 
     /// Returns the index in `shape.columns` of the column that a sort key of groups refers to. If the key is a formula,
@@ -170,7 +247,7 @@ impl JobProgram {
         symbols.variables.extend(shape.columns.iter().cloned());
         let formula = Formula::parse_with(text, &self.limits, &self.definitions.with_names(table))
             .and_then(|formula| formula.check(&symbols).map(|()| formula))
-            .map_err(|error| CompileError::Formula { text: text.to_owned(), error })?;
+            .map_err(|error| formula_error(text, error))?;
         shape.warnings.extend(formula.notes(&symbols).into_iter().map(|warning| format!("{name}: {warning}")));
         let plan = Plan::new(&formula, &shape.typed(0..shape.columns.len()), &bindings, &self.limits, TierChoice::Auto);
         Ok((plan, formula.value_type(&symbols).one()))
@@ -217,6 +294,23 @@ impl ResultShape {
     /// Returns the keys and aggregates, with their types where known.
     pub fn aggregates(&self) -> &[(String, Option<ColumnType>)] {
         &self.columns[..self.columns.len() - self.formulas.len()]
+    }
+
+    /// Returns whether the result is a table of groups. Otherwise it is a document, even if the reducers have groups.
+    pub fn is_table(&self) -> bool {
+        self.keys > 0 && !self.is_trial
+    }
+
+    /// Returns the column and the name of each formula that gives ints or floats.
+    pub(super) fn numeric_formulas(&self) -> impl Iterator<Item = (usize, &str)> {
+        let formulas = self.columns.iter().enumerate().skip(self.aggregates().len());
+        let numeric = formulas.filter(|(_, (_, ty))| matches!(ty, Some(ColumnType::Int | ColumnType::Float)));
+        numeric.map(|(column, (name, _))| (column, name.as_str()))
+    }
+
+    /// Appends the values of all formulas to a block of groups.
+    pub(super) fn add_formulas(&self, block: &mut Block) -> Result<(), ReduceError> {
+        self.formulas.iter().try_for_each(|plan| self.add_column(&mut Engine::new(plan), block))
     }
 
     /// Returns the names of the output's decimal columns whose scale varies. Typed output formats write these columns
@@ -269,6 +363,15 @@ impl ResultShape {
             let (estimates, aggregates) = (reducers.estimates(), reducers.finish(rows, failed)?);
             return Ok((if self.output.is_empty() { aggregates } else { self.document(&aggregates)? }, estimates));
         };
+        if !self.is_table() {
+            let (result, estimates) = if self.keys == 0 {
+                self.pooled_results(groups, bytes_max)?
+            } else {
+                self.test_groups(groups, bytes_max)?
+            };
+            let document = json!({ "version": 1, "rows": rows, "failed": failed, "result": result });
+            return Ok((format!("{document}\n").into_bytes(), estimates));
+        }
         let mut all = Vec::new();
         let estimates = self.write_groups(groups, bytes_max, &mut |bytes| {
             all.extend_from_slice(bytes);
@@ -282,6 +385,52 @@ impl ResultShape {
             serde_json::from_slice(aggregates).map_err(|error| ReduceError::Write(error.to_string()))?;
         let mut values: Vec<Value> =
             self.aggregates().iter().map(|(name, _)| document["result"][name].take()).collect();
+        if let Some(errors) = &self.errors {
+            let cells = errors.cells(&|column| scalar_of_json(&values[column], None), &[]);
+            values.truncate(values.len() - cells.len());
+            values.extend(cells.into_iter().map(scalar_json));
+        }
+        document["result"] = self.results(values)?;
+        Ok(format!("{document}\n").into_bytes())
+    }
+
+    /// Returns the results of a job whose only groups are its replicates.
+    fn pooled_results(&self, groups: &GroupReducers, bytes_max: u64) -> Result<(Value, ResultEstimates), ReduceError> {
+        let (mut values, mut pending) = (vec![Value::Null; self.aggregates().len()], Vec::new());
+        let estimates = groups.for_each_block(bytes_max, &mut |block| {
+            let block = self.with_errors(block, &mut pending)?;
+            if block.len > 0 {
+                values = (0..block.columns.len()).map(|column| scalar_json(cell_of(&block, column, 0))).collect();
+            }
+            Ok(())
+        })?;
+        for (value, result) in values.iter_mut().zip(&groups.plan().results) {
+            *value = match (value.take(), &result.reduction) {
+                // There is no group if every row has failed.
+                (Value::Null, Reduction::Count | Reduction::Sum | Reduction::Distinct) => 0.into(),
+                // A group has a result of several values as JSON text.
+                (Value::String(text), reduction) if result_type(reduction, ColumnType::Int) == ColumnType::String => {
+                    serde_json::from_str(&text).map_err(|error| ReduceError::Write(error.to_string()))?
+                }
+                (value, _) => value,
+            };
+        }
+        Ok((self.results(values)?, estimates))
+    }
+
+    /// Returns the result of a trial with groups. Without any group, the condition is not met.
+    fn test_groups(&self, groups: &GroupReducers, bytes_max: u64) -> Result<(Value, ResultEstimates), ReduceError> {
+        let mut is_met = None;
+        let estimates = self.for_each_block(&mut |take| groups.for_each_block(bytes_max, take), &mut |block| {
+            let holds = |row| cell_of(&block, self.columns.len() - 1, row) == Scalar::Boolean(true);
+            is_met = Some(is_met != Some(false) && (0..block.len).all(holds));
+            Ok(())
+        })?;
+        Ok((json!({ MET: is_met }), estimates))
+    }
+
+    /// Returns the object of results for a job without groups, given the values of its aggregates and error bars.
+    fn results(&self, mut values: Vec<Value>) -> Result<Value, ReduceError> {
         let mut variables = self.unhidden_bindings();
         variables.extend(
             self.aggregates().iter().zip(&values).map(|((name, ty), value)| (name.clone(), scalar_of_json(value, *ty))),
@@ -300,8 +449,7 @@ impl ResultShape {
             variables.push((name.clone(), value));
         }
         let results = self.names.iter().cloned().zip(self.output.iter().map(|index| values[*index].clone()));
-        document["result"] = results.collect::<Map<_, _>>().into();
-        Ok(format!("{document}\n").into_bytes())
+        Ok(results.collect::<Map<_, _>>().into())
     }
 
     /// Streams one row per group to `out`, holding at most `bytes_max` of rows in memory. Returns which aggregates are
@@ -338,10 +486,35 @@ impl ResultShape {
         columns.iter_mut().zip(&self.names).for_each(|((own, _), name)| own.clone_from(name));
         let shown = self.output.len();
         let mut rows = SortedRows::new((&columns, shown), format, &self.sort, self.limit, bytes_max, out)?;
+        let estimates = self.for_each_block(source, &mut |block| {
+            let column = |index: &usize| (block.columns[*index].clone(), block.nulls[*index].clone());
+            let (columns, nulls) = indexes().map(column).unzip();
+            rows.push(Block { columns, nulls, len: block.len, ..Block::default() })
+        })?;
+        rows.finish().map(|()| estimates)
+    }
+
+    fn with_errors(&self, block: Block, pending: &mut Vec<Vec<f64>>) -> Result<Block, ReduceError> {
+        match &self.errors {
+            Some(errors) => errors.apply(block, pending),
+            None => Ok(block),
+        }
+    }
+
+    /// Passes the groups of `source` that fulfil `having` to `take`, with all their columns.
+    fn for_each_block(
+        &self,
+        source: &mut dyn FnMut(GroupBlockSink<'_>) -> Result<ResultEstimates, ReduceError>,
+        take: GroupBlockSink<'_>,
+    ) -> Result<ResultEstimates, ReduceError> {
+        let mut pending = Vec::new();
         let mut engines: Vec<Engine> = self.formulas.iter().map(Engine::new).collect();
         let mut having = self.having.as_ref().map(|filter| (filter, Engine::new(&filter.plan)));
-        let estimates = source(&mut |mut block| {
-            if let Some((filter, test)) = &mut having {
+        source(&mut |block| {
+            let mut block = self.with_errors(block, &mut pending)?;
+            if let Some((filter, test)) = &mut having
+                && block.len > 0
+            {
                 block = self.filtered(block, &filter.needs, test, &mut engines)?;
             }
             if block.len == 0 {
@@ -350,11 +523,8 @@ impl ResultShape {
             for engine in &mut engines {
                 self.add_column(engine, &mut block)?;
             }
-            let column = |index: &usize| (block.columns[*index].clone(), block.nulls[*index].clone());
-            let (columns, nulls) = indexes().map(column).unzip();
-            rows.push(Block { columns, nulls, len: block.len, ..Block::default() })
-        })?;
-        rows.finish().map(|()| estimates)
+            take(block)
+        })
     }
 
     /// Returns the groups of a block that pass `test`. Only the formulas marked in `needs` are evaluated before the

@@ -7,6 +7,7 @@
 use super::columnar::{ColumnarRows, RowsInColumns, column_bytes};
 use super::copying::CopyingRows;
 use super::draws::StepRun;
+use super::error_bars::{push_replicated, replicate_keys};
 use super::filter::{Filter, FilterRun};
 use super::formula_run::{BlockRows, FormulaRun};
 use super::formulas::Reduced;
@@ -16,6 +17,7 @@ use super::sheet::ValueSource;
 use super::streamed::StreamedRows;
 use super::supplied::SupplyRun;
 use super::threshold::Threshold;
+use super::uncertainty::replicates_of;
 use super::{JobProgram, ProgramInput, ProgramOutput, RunControl};
 use crate::error::{RunError, StepError};
 use crate::lookup::LoadedLookup;
@@ -99,12 +101,12 @@ impl JobProgram {
     }
 }
 
-struct ShardRun<'a> {
-    range: Range<u64>,
+pub(super) struct ShardRun<'a> {
+    pub(super) range: Range<u64>,
     input: &'a ProgramInput,
-    lookups: &'a [Arc<LoadedLookup>],
-    control: &'a Arc<RunControl>,
-    memory: &'a Arc<RunMemory>,
+    pub(super) lookups: &'a [Arc<LoadedLookup>],
+    pub(super) control: &'a Arc<RunControl>,
+    pub(super) memory: &'a Arc<RunMemory>,
 }
 
 impl ShardRun<'_> {
@@ -123,6 +125,9 @@ impl ShardRun<'_> {
 }
 
 fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput, StepError> {
+    if let Some(analysis) = &prepared.sensitivity {
+        return analysis.run(task, prepared);
+    }
     let spec = &*prepared.spec;
     match (&spec.kind, task.input) {
         (JobKind::Eval { .. }, ProgramInput::Formulas(formulas)) => run_eval(task, prepared, formulas),
@@ -570,7 +575,12 @@ impl<'a> Shard<'a> {
                 key.nulls = nulls.as_deref().or(key.nulls);
             }
             let columns: Vec<&Values> = reduced.columns.iter().map(|formula| &values[*formula]).collect();
-            groups.push(block, &keys, &columns, &values[reduced.witness].states, offsets).map_err(RunError::Groups)?;
+            let states = &values[reduced.witness].states;
+            let pushed = match replicates_of(self.spec) {
+                Some(all) => push_replicated(groups, block, (&keys, &replicate_keys(all, block)), &columns, states),
+                None => groups.push(block, &keys, &columns, states, offsets),
+            };
+            pushed.map_err(RunError::Groups)?;
             return Ok(self.task.memory.resize(&mut self.charge, reducers.memory_bytes())?);
         }
         // Marks the row of `error` as failed in `formulas` and records the error. Returns false if the row is outside

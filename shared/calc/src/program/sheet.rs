@@ -278,7 +278,7 @@ impl JobProgram {
             key.formula = set_indexes[formula].unwrap_or_default();
         }
         self.layout = self.layout.with_formulas_at(|formula| set_indexes[formula].unwrap_or_default());
-        if let Some(reduction) = reduction {
+        if let Some(mut reduction) = reduction {
             let set_index = |formula: usize| set_indexes[formula].unwrap_or_default();
             let key = |source: &ValueSource| match *source {
                 ValueSource::Input(input) => ValueSource::Input(column(input)),
@@ -289,7 +289,8 @@ impl JobProgram {
                 keys: reduction.keys.iter().map(|(_, source, _)| key(source)).collect(),
                 witness: sheet.index_of(WITNESS.0).map_or(0, set_index),
             };
-            self.shape = Arc::new(self.shape_of(reduction.output_columns(), reduction.keys.len())?);
+            let errors = reduction.plan_errors(self)?;
+            self.shape = Arc::new(self.shape_of(reduction.output_columns(), reduction.keys.len(), errors)?);
             let reducers = reduction.reducers(&self.spec, &self.limits, &self.column_names());
             self.reducers = Some(reducers.map_err(|error| refuse(error.code())(&error))?);
         }

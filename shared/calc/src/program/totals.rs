@@ -12,6 +12,9 @@ pub(crate) use super::call_finder::{PassCall, calls_of};
 pub use super::call_finder::{has_call_in_lookup_key, has_earlier_pass};
 pub(crate) use super::nesting::check_nesting;
 use super::nesting::windows_too_deep;
+use super::uncertainty::check_uncertainty;
+pub use super::until::unmet_warning;
+use super::until::{MET, next_trial, record_trial};
 use super::windows::{WindowFunction, WindowPass, has_window_call};
 use super::{JobProgram, scalar_of_json};
 use crate::error::CompileError;
@@ -20,7 +23,7 @@ use quipu_formula::{FormulaLimits, call_sites, function_named};
 use quipu_reduce::{result_type, split_list};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{Aggregate, ColumnType, JobSpec, QuantileMethod, Reduction, Scalar};
+use quipu_spec::job::{Aggregate, ColumnType, JobSpec, QuantileMethod, Reduction, Scalar, StopStage};
 use quipu_spec::stage::WINDOW_LEVELS_MAX;
 
 /// Binds window functions in dependency order, by adding lookups for their values to `spec`. Stops when an unbound
@@ -59,7 +62,7 @@ pub(crate) fn may_call_in_lookup_key(spec: &JobSpec) -> bool {
     })
 }
 
-/// A job that computes totals for another job.
+/// A job that computes totals for another job, or tests its stopping rule.
 #[derive(Clone, Debug)]
 pub struct TotalsPass {
     /// The job to run. Its output is one JSON document.
@@ -72,6 +75,10 @@ impl TotalsPass {
     /// # Errors
     /// A total depends on itself, or the job has too many totals.
     pub fn next(spec: &JobSpec, limits: &FormulaLimits) -> Result<Option<Self>, CompileError> {
+        check_uncertainty(spec, limits)?;
+        if let Some(job) = next_trial(spec) {
+            return Ok(Some(Self { job }));
+        }
         let complete = with_complete_groups(spec);
         if Finder::new(&complete, limits).is_none() {
             return Ok(None);
@@ -92,7 +99,16 @@ impl TotalsPass {
     pub fn bind(&self, spec: &mut JobSpec, output: &[u8], limits: &FormulaLimits) -> Result<(), CompileError> {
         let document: serde_json::Value = serde_json::from_slice(output)
             .map_err(|error| CompileError::Spec { code: Code::BadPartial, message: format!("read totals: {error}") })?;
+        if self.condition().is_some() {
+            record_trial(spec, &self.job, document["result"][MET] == true);
+            return Ok(());
+        }
         self.bind_document(spec, &document, limits)
+    }
+
+    /// Returns the condition, if this pass tests a stopping rule.
+    pub fn condition(&self) -> Option<&str> {
+        self.job.uncertainty.condition_in(StopStage::Trial)
     }
 
     fn bind_document(
@@ -125,22 +141,30 @@ pub(crate) fn bind_total(spec: &mut JobSpec, name: &str, value: Scalar, null_typ
 }
 
 /// Returns a copy of `spec` in which each unbound total is bound to a null of the right type, and the passes that would
-/// compute those totals. The copy can be checked and explained without reading a row.
+/// compute those totals. The copy can be checked and explained without reading a row. A stopping rule is removed, and
+/// gives its next pass.
 ///
 /// # Errors
 /// [`TotalsPass::next`] fails, or a pass does not compile.
 pub fn with_placeholders(spec: &JobSpec, limits: &FormulaLimits) -> Result<(JobSpec, Vec<TotalsPass>), CompileError> {
     let (mut spec, mut passes) = (spec.clone(), Vec::new());
     while let Some(pass) = TotalsPass::next(&spec, limits)? {
-        pass.bind_document(&mut spec, &serde_json::Value::Null, limits)?;
+        if pass.condition().is_some() {
+            JobProgram::compile(&pass.job, limits, TierChoice::Auto)?;
+            spec.uncertainty.until = None;
+        } else {
+            pass.bind_document(&mut spec, &serde_json::Value::Null, limits)?;
+        }
         passes.push(pass);
     }
     Ok((spec, passes))
 }
 
-/// Returns the call text of one of the unbound totals in `spec`, if there is any.
+/// Returns the call text of one of the unbound totals in `spec`, or the condition of its pending stopping rule.
 pub fn unbound_total(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
-    if has_window_call(spec) {
+    if let Some(condition) = spec.uncertainty.condition_in(StopStage::Pending) {
+        Some(condition.to_owned())
+    } else if has_window_call(spec) {
         // Plan the passes in full, because whether a call is a total may depend on the result type of a window
         // function.
         TotalsPass::next(spec, limits).ok()??.job.aggregates.pop()?.name

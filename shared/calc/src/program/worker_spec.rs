@@ -69,6 +69,7 @@ pub(super) fn lean(spec: &JobSpec) -> JobSpec {
         lookups: spec.lookups.clone(),
         totals_in_lookup_keys: spec.totals_in_lookup_keys,
         over: spec.over.clone(),
+        uncertainty: spec.uncertainty.clone(),
         draws: spec.draws.clone(),
         select: spec.select.clone(),
         aggregates: spec.aggregates.clone(),

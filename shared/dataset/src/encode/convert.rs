@@ -77,7 +77,7 @@ fn from_ndjson(columns: Vec<TableColumn>, to: RowFormat) -> Box<dyn Encoder> {
 }
 
 fn from_plain(spec: &JobSpec, mut columns: Vec<TableColumn>, to: RowFormat) -> Result<Box<dyn Encoder>, EncodeError> {
-    if spec.select.is_empty() && spec.by.is_empty() {
+    if spec.select.is_empty() && !spec.has_groups() {
         columns.retain(|column| is_computed(spec, &column.name));
     }
     if let Some(text) = columns.iter().find(|column| column.ty == ColumnType::String) {

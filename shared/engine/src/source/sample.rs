@@ -20,7 +20,8 @@ use super::error::{DistributionError, SourceError};
 use super::parameters::{DrawNumber, bounds, check, only_value};
 use super::philox::Stream;
 use super::quantile::{Bounds, Quantile, Tail, Truncation};
-use super::spread::Spread;
+use super::replicates::Replicates;
+use super::spread::{SECOND_SAMPLE, Spread};
 use super::text::{LIST_LEN_MAX, check_names};
 use super::{DRAWS_MAX, ROWS_MAX, RowSource, begin_block, booleans, codes, floats, ints, list_column, longest_text};
 use multiversion::multiversion;
@@ -46,6 +47,9 @@ pub struct SampleSource {
     spreads: Vec<Spread>,
     mixture: Mixture,
     rows: u64,
+    replicates: Option<Replicates>,
+    /// The counter of the draws in row 0.
+    first_counter: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -196,8 +200,28 @@ impl SampleSource {
             let rank = names.binary_search(&&draw.name).unwrap_or_default();
             samplers.push(Variable { rank, stream: Stream::new(seed, &draw.name), sampler });
         }
-        let source = Self { variables, types, draws: samplers, spreads: Vec::new(), mixture: Mixture::default(), rows };
+        let source = Self {
+            variables,
+            types,
+            draws: samplers,
+            spreads: Vec::new(),
+            mixture: Mixture::default(),
+            rows,
+            replicates: None,
+            first_counter: 0,
+        };
         Ok(source.spread(SampleMethod::Random))
+    }
+
+    /// Makes each replicate a design of its own. It takes effect in [`Self::spread`].
+    #[must_use]
+    pub fn replicated(self, replicates: Option<Replicates>) -> Self {
+        Self { replicates, ..self }
+    }
+
+    /// Returns an independent sample of the same variables, or `None` if this one has no replicates.
+    pub fn second(&self) -> Option<Self> {
+        self.replicates.map(|_| Self { first_counter: SECOND_SAMPLE, ..self.clone() })
     }
 
     /// Sets the sampling method.
@@ -206,7 +230,10 @@ impl SampleSource {
         let mut streams: Vec<(usize, Stream)> = self.draws.iter().map(|draw| (draw.rank, draw.stream)).collect();
         streams.sort_unstable_by_key(|(rank, _)| *rank);
         let streams: Vec<Stream> = streams.into_iter().map(|(_, stream)| stream).collect();
-        self.spreads = Spread::for_streams(method, self.rows, &streams);
+        self.spreads = match self.replicates {
+            Some(replicates) => Spread::for_replicates(method, replicates, &streams),
+            None => Spread::for_streams(method, self.rows, &streams),
+        };
         self
     }
 
@@ -253,6 +280,7 @@ impl RowSource for SampleSource {
 
     fn fill(&self, first_row: u64, len: usize, block: &mut Block) {
         begin_block(block, self.draws.len(), first_row, len);
+        let first_row = self.first_counter + first_row;
         let scores = self.mixture.scores(&self.spreads, first_row, len);
         for (draw, column) in self.draws.iter().zip(&mut block.columns) {
             let scores = scores.get(&draw.rank).map(Vec::as_slice);

@@ -5,11 +5,16 @@
 
 use super::ROWS_MAX;
 use super::philox::Stream;
+use super::replicates::Replicates;
 use quipu_spec::job::SampleMethod;
 
 /// The attempt number of the random words that initialise a Latin hypercube's permutation or a Sobol sequence's
 /// scrambling. Draws never use this attempt number.
 const SETUP: u32 = u32::MAX;
+/// The number of setup words that are reserved for each design of a variable.
+const SETUP_WORDS: u64 = 128;
+/// The first counter of the second sample of a sensitivity analysis.
+pub(super) const SECOND_SAMPLE: u64 = 1 << 62;
 
 /// The generator of one variable's random words.
 #[derive(Clone, Debug)]
@@ -17,6 +22,7 @@ pub(super) enum Spread {
     Random(Stream),
     Latin(Latin),
     Sobol(Box<Sobol>),
+    Replicated(Box<Replicated>),
 }
 
 impl Spread {
@@ -32,13 +38,70 @@ impl Spread {
         }
     }
 
+    /// Like [`Self::for_streams`], with an independent design in each replicate, and others from [`SECOND_SAMPLE`] on.
+    pub(super) fn for_replicates(method: SampleMethod, replicates: Replicates, streams: &[Stream]) -> Vec<Self> {
+        let directions = match method {
+            SampleMethod::Random => return streams.iter().copied().map(Self::Random).collect(),
+            SampleMethod::Latin => Vec::new(),
+            SampleMethod::Sobol => dimensions().take(2 * streams.len()).collect(),
+        };
+        let replicated = |(index, stream): (usize, &Stream)| {
+            let sequences = [index, streams.len() + index].map(|own| Some(Sobol::new(stream, *directions.get(own)?)));
+            Self::Replicated(Box::new(Replicated { stream: *stream, replicates, sequences }))
+        };
+        streams.iter().enumerate().map(replicated).collect()
+    }
+
     /// Writes the random words of consecutive draws, starting at draw `first`.
     pub(super) fn words(&self, first: u64, out: &mut [u64]) {
         match self {
             Self::Random(stream) => stream.words(first, out),
             Self::Latin(latin) => latin.words(first, out),
             Self::Sobol(sobol) => sobol.words(first, out),
+            Self::Replicated(replicated) => replicated.words(first, out),
         }
+    }
+}
+
+/// One dimension of a sample whose replicates are independent Latin hypercubes or scrambles of Sobol's sequence.
+#[derive(Clone, Debug)]
+pub(super) struct Replicated {
+    stream: Stream,
+    replicates: Replicates,
+    /// The Sobol dimensions of the first and the second sample. A sample without one has a Latin hypercube.
+    sequences: [Option<Sobol>; 2],
+}
+
+impl Replicated {
+    fn words(&self, first: u64, out: &mut [u64]) {
+        let sample = first / SECOND_SAMPLE;
+        for run in self.replicates.runs(first % SECOND_SAMPLE, out.len()) {
+            let setup = (1 + 2 * run.replicate + sample) * SETUP_WORDS;
+            let (counter, out) = (first + run.offsets.start as u64, &mut out[run.offsets]);
+            if let Some(Some(sobol)) = self.sequences.get(sample as usize) {
+                sobol.words(run.first_point, out);
+                scramble_nested(out, std::array::from_fn(|index| self.stream.word(setup + index as u64, SETUP)));
+            } else {
+                self.stream.words(counter, out);
+                Latin::from_setup(self.stream, self.replicates.size(run.replicate), setup)
+                    .stratify(run.first_point, out);
+            }
+        }
+    }
+}
+
+/// Flips each bit by a hash of the more significant bits, which approximates Owen's nested scrambling. The errors of
+/// replicates are then close to normal, whereas a linear scrambling alone gives them heavy tails.
+#[multiversion::multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
+fn scramble_nested(words: &mut [u64], keys: [u64; 8]) {
+    for word in words {
+        // Sums and products carry only towards the high bits, so the bits are reversed meanwhile.
+        let mut x = word.reverse_bits();
+        for [summand, factor] in keys.as_chunks::<2>().0 {
+            x = x.wrapping_add(*summand);
+            x ^= x.wrapping_mul(factor << 1);
+        }
+        *word = x.reverse_bits();
     }
 }
 
@@ -61,13 +124,23 @@ pub(super) struct Latin {
 
 impl Latin {
     fn new(stream: Stream, rows: u64) -> Self {
+        Self::from_setup(stream, rows, 0)
+    }
+
+    /// Creates the hypercube whose permutation is keyed by the setup words from number `setup` on.
+    fn from_setup(stream: Stream, rows: u64, setup: u64) -> Self {
         let intervals = rows.max(2);
-        let key = |round: usize| [0, 1].map(|part| stream.word(2 * round as u64 + part, SETUP));
+        let key = |round: usize| [0, 1].map(|part| stream.word(setup + 2 * round as u64 + part, SETUP));
         Self { stream, intervals, width: u128::MAX / u128::from(intervals) + 1, keys: std::array::from_fn(key) }
     }
 
     fn words(&self, first: u64, out: &mut [u64]) {
         self.stream.words(first, out);
+        self.stratify(first, out);
+    }
+
+    /// Moves the random words of the rows from `first` on into their intervals.
+    fn stratify(&self, first: u64, out: &mut [u64]) {
         // Intervals start at rounded multiples of 2^64 / `intervals`. The last one ends at 2^64, which wraps to 0.
         let start = |interval: u64| (u128::from(interval).wrapping_mul(self.width) >> 64) as u64;
         for (row, word) in (first..).zip(out) {

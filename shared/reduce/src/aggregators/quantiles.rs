@@ -8,6 +8,7 @@
 
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
+use crate::confidence::interval_ranks;
 use crate::encoding::{
     absorb_count, from_ordered_bits, ordered_bits, put, put_count, put_sorted, take, take_count, take_words,
 };
@@ -41,8 +42,19 @@ fn ranks((p, method): QuantileSpec, count: u64) -> ([u64; 2], f64) {
         QuantileMethod::Lower => position.floor(),
         QuantileMethod::Higher => position.ceil(),
         QuantileMethod::Nearest => position.round_ties_even(),
+        QuantileMethod::CiLow => interval_ranks(p, count)[0].max(0.0),
+        QuantileMethod::CiHigh => interval_ranks(p, count)[1].max(0.0),
     };
     ([position.floor(), position.ceil()].map(|rank| (rank as u64).min(last)), position.fract())
+}
+
+/// Returns the infinite end of a confidence interval that reaches beyond the least or the greatest of `count` values.
+fn unbounded_end((p, method): QuantileSpec, count: u64) -> Option<f64> {
+    match method {
+        QuantileMethod::CiLow if interval_ranks(p, count)[0] < 0.0 => Some(f64::NEG_INFINITY),
+        QuantileMethod::CiHigh if interval_ranks(p, count)[1] > count as f64 - 1.0 => Some(f64::INFINITY),
+        _ => None,
+    }
 }
 
 /// Interpolates linearly between `low` and `high`. It computes from the nearer endpoint, so that rounding never puts
@@ -341,7 +353,7 @@ impl Aggregator for QuantileAggregator {
             }
         };
         let [Some(low), Some(high)] = found else { return Err(ReduceError::NeedsPasses("an exact quantile")) };
-        let value = interpolate(low, high, share);
+        let value = unbounded_end(question, state.count).unwrap_or_else(|| interpolate(low, high, share));
         let errors = sketch.iter().flat_map(|sketch| ranks.map(|rank| sketch.at_rank(rank))).flatten();
         let error = errors.map(|(_, error)| error).fold(0.0, f64::max);
         Ok(if error > 0.0 && value.is_finite() {

@@ -183,4 +183,10 @@ pub enum QuantileMethod {
     Higher,
     /// The nearer value; on a tie, the one of even rank.
     Nearest,
+    /// In place of the quantile, the lower end of its 95 % confidence interval for independent values.
+    #[serde(rename = "ci_low")]
+    CiLow,
+    /// The upper end of that interval. An end is infinite if there are too few values.
+    #[serde(rename = "ci_high")]
+    CiHigh,
 }

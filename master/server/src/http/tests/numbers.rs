@@ -95,6 +95,12 @@ fn bodies() -> Vec<(&'static str, Value)> {
         draw(json!({ "integer": [0, 0] })),
         draw(json!({ "integer": [-1, -1] })),
         draw(json!({ "choice": ints(1) })),
+        {
+            let mut sample = draw(json!({ "bernoulli": 0.5 }));
+            sample["kind"]["sample"]["rows"] = json!(1_024);
+            let until = json!({ "condition": "true", "tested_rows": 1 });
+            with(sample, "uncertainty", json!({ "sensitivity": true, "replicates": 2, "until": until }))
+        },
         draw(json!({ "binomial": { "n": 1, "p": 0.0 } })),
         with(
             map.clone(),
@@ -124,6 +130,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
         // This URL is not allowed, which says nothing about the numbers.
         ("/v1/queries", json!({ "table": { "paths": ["s3://lake/a"], "skip_lines": 1, "skip_footer": 1 } })),
         ("/v1/queries", query),
+        ("/v1/queries", json!({ "rows": 1_024, "draws": draws, "reduce": ["mean(x)"], "replicates": 2 })),
         ("/v1/jobs", with(with(draw(json!({ "bernoulli": 0.5 })), "format", json!("csv")), "sink", sink)),
         ("/v1/tokens", json!({ "name": "t", "role": "read", "expires_in_ms": 1, "requests_per_s": 1 })),
         ("/v1/jobs:forget", json!({ "jobs": "all", "schedule": 1 })),

@@ -6,6 +6,7 @@ mod modules;
 mod plans;
 mod pruning;
 mod reductions;
+mod uncertainty;
 
 use super::{JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};
 use quipu_kernel::budget::ByteBudget;

@@ -1,0 +1,286 @@
+//! Adds error bars to a sample's aggregates, before its results are computed from them.
+//!
+//! For independent rows, they follow from hidden aggregates, such as the count and the standard deviation of a mean. With
+//! replicates, the replicate is a hidden last group key, and each row is also added to a pooled group, which sorts last. The
+//! pooled group has the estimates, and the others give their errors.
+
+use super::compile::refuse;
+use super::results::ResultShape;
+use super::sorted_rows::rows_of;
+use super::uncertainty::{pooled_axes, replicates_of};
+use super::{CompileError, JobProgram};
+use crate::result_list::result_names;
+use quipu_engine::source::Replicates;
+use quipu_kernel::math::canonical;
+use quipu_reduce::{
+    ErrorBar, GroupReducers, KeyColumn, NamedResult, REDUCTIONS_MAX, ReduceError, column_of_values, number_of,
+    result_type,
+};
+use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::error::Code;
+use quipu_spec::job::{ColumnType, INDEX_COLUMNS, QuantileMethod, Reduction, Scalar, error_columns};
+
+/// With fewer successes or failures, the replicates of a probability are too far from normal for Student's interval.
+const HITS_MIN: f64 = 100.0;
+
+/// How the error bar of a column is computed. The fields are the columns of hidden aggregates.
+#[derive(Clone, Copy, Debug)]
+enum Estimator {
+    Mean { count: usize, stddev: usize },
+    Probability { count: usize },
+    Quantile { low: usize, high: usize },
+    Replicated,
+}
+
+/// The error bars of a job. Columns are numbered as in [`ResultShape`]: keys, aggregates, then `formulas`.
+#[derive(Debug, Default)]
+pub(super) struct ErrorPlan {
+    keys: usize,
+    /// The name, column and estimator of each value that has an error bar.
+    bars: Vec<(String, usize, Estimator)>,
+    /// The number of hidden aggregates, which follow the others.
+    pub(super) hidden: usize,
+    replicates: Option<Replicates>,
+    /// The maximum number of rows in a group that have the same draws.
+    repeats: f64,
+    /// The sums and counts, which are scaled from a replicate to the whole sample.
+    sums: Vec<usize>,
+    /// Whether the aggregates are the sums of Sobol indices, which are divided by the last of them.
+    has_indices: bool,
+    /// The result formulas that are evaluated for each replicate.
+    formulas: ResultShape,
+    pub(super) warnings: Vec<String>,
+}
+
+/// Returns whether a reduction of values of type `ty` is asymptotically normal, so that replicates give its error.
+fn is_regular(reduction: &Reduction, ty: ColumnType) -> bool {
+    use Reduction as R;
+    match reduction {
+        R::Count => true,
+        R::Sum => !matches!(ty, ColumnType::Decimal(_)),
+        R::Min | R::Max | R::First | R::Last | R::Product | R::QuantileEstimate { .. } => false,
+        _ if reduction.as_quantile().is_some_and(|(p, _)| p == 0.0 || p == 1.0) => false,
+        _ => result_type(reduction, ty) == ColumnType::Float,
+    }
+}
+
+impl JobProgram {
+    /// Plans the error bars of `results`, and appends the hidden aggregates for them. `keys` are the group keys, and `types`
+    /// the types of the reduced columns.
+    pub(super) fn plan_errors(
+        &self,
+        keys: &[(String, Option<ColumnType>)],
+        results: &mut Vec<NamedResult>,
+        types: &[Option<ColumnType>],
+    ) -> Result<ErrorPlan, CompileError> {
+        let (spec, given) = (&*self.spec, results.clone());
+        let repeats = pooled_axes(spec).map(|(_, points)| points as f64).product();
+        let mut plan = ErrorPlan { keys: keys.len(), replicates: replicates_of(spec), repeats, ..ErrorPlan::default() };
+        let type_of = |result: &NamedResult| types[result.column].unwrap_or(ColumnType::Float);
+        let mut irregular = Vec::new();
+        for (column, result) in (keys.len()..).zip(&given) {
+            if !is_regular(&result.reduction, type_of(result)) {
+                irregular.push(result.name.as_str());
+                continue;
+            }
+            plan.sums.extend(matches!(result.reduction, Reduction::Sum | Reduction::Count).then_some(column));
+            if result.reduction != Reduction::Count {
+                plan.bars.push((result.name.clone(), column, plan.estimator(result, type_of(result), results)));
+            }
+        }
+        plan.hidden = results.len() - given.len();
+        if results.len() > REDUCTIONS_MAX {
+            let message =
+                format!("errors take {} more reductions, and a job has at most {REDUCTIONS_MAX} in all", plan.hidden);
+            return Err(refuse(Code::BadReduction)(&message));
+        }
+        let typed = |result: &NamedResult| (result.name.clone(), Some(result_type(&result.reduction, type_of(result))));
+        plan.formulas =
+            self.shape_of_replicates(keys.iter().cloned().chain(results.iter().map(typed)).collect(), irregular);
+        let formulas = plan.formulas.numeric_formulas();
+        plan.bars.extend(formulas.map(|(column, name)| (name.to_owned(), column, Estimator::Replicated)));
+        let (shown, mut lacking) = (result_names(spec), Vec::new());
+        if plan.replicates.is_none() {
+            let removed = plan.bars.extract_if(.., |(.., estimator)| matches!(estimator, Estimator::Replicated));
+            lacking.extend(removed.map(|(name, ..)| name).filter(|name| shown.contains(name)));
+        }
+        if spec.uncertainty.shows_errors() && !lacking.is_empty() {
+            plan.warnings.push(format!("--errors: no error bar for {:.200}; add --replicates 16", lacking.join(", ")));
+        } else if spec.uncertainty.shows_errors() && plan.bars.is_empty() {
+            let message = "none of the results has a standard error; means, probabilities and exact quantiles have one";
+            return Err(refuse(Code::BadReduction)(&message));
+        }
+        Ok(plan)
+    }
+}
+
+impl ErrorPlan {
+    /// Plans the error bars of Sobol indices, for groups that have the three [`quipu_reduce::sobol_sums`] after their keys.
+    pub(super) fn for_indices(keys: usize, replicates: Replicates) -> Self {
+        let bars =
+            INDEX_COLUMNS.iter().zip(keys..).map(|(name, column)| ((*name).into(), column, Estimator::Replicated));
+        Self {
+            keys,
+            bars: bars.collect(),
+            hidden: 1,
+            replicates: Some(replicates),
+            has_indices: true,
+            ..Self::default()
+        }
+    }
+
+    /// Chooses the estimator for `result`, whose values have the type `ty`, and adds the aggregates that `all` lacks for it.
+    fn estimator(&self, result: &NamedResult, ty: ColumnType, all: &mut Vec<NamedResult>) -> Estimator {
+        let mut column_of = |reduction: Reduction| {
+            let known = all.iter().position(|own| own.column == result.column && own.reduction == reduction);
+            let index = known.unwrap_or(all.len());
+            if known.is_none() {
+                all.push(NamedResult { name: format!("(hidden {index})"), column: result.column, reduction });
+            }
+            self.keys + index
+        };
+        match (&result.reduction, result.reduction.as_quantile()) {
+            (Reduction::Mean, _) if ty == ColumnType::Boolean => {
+                Estimator::Probability { count: column_of(Reduction::Count) }
+            }
+            _ if self.replicates.is_some() => Estimator::Replicated,
+            (Reduction::Mean, _) => {
+                Estimator::Mean { count: column_of(Reduction::Count), stddev: column_of(Reduction::Stddev) }
+            }
+            (reduction, Some((p, _))) => {
+                let exact = matches!(reduction, Reduction::QuantileBy { exact: true, .. });
+                let mut end = |method| column_of(Reduction::QuantileBy { p, method, exact });
+                Estimator::Quantile { low: end(QuantileMethod::CiLow), high: end(QuantileMethod::CiHigh) }
+            }
+            _ => Estimator::Replicated,
+        }
+    }
+
+    /// Returns the names of the columns that this plan adds.
+    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+        self.bars.iter().flat_map(|(name, ..)| error_columns(name))
+    }
+
+    /// Returns the values of the added columns for one group. `cell` gives the group's columns, and `replicates` has the
+    /// estimates of its replicates for each bar.
+    pub(super) fn cells(&self, cell: &dyn Fn(usize) -> Scalar, replicates: &[Vec<f64>]) -> Vec<Scalar> {
+        let number = |column: usize| number_of(&cell(column));
+        let bar = |index: usize| {
+            let (_, column, estimator) = self.bars[index];
+            let value = number(column)?;
+            // An estimate that is missing in a replicate has no error bar, because the others are a biased selection.
+            let is_complete = |own: &&Vec<f64>| self.replicates.is_some_and(|all| all.count() == own.len() as u64);
+            let replicated = || Some(ErrorBar::from_replicates(value, replicates.get(index).filter(is_complete)?));
+            match estimator {
+                Estimator::Mean { count, stddev } => Some(ErrorBar::for_mean(value, number(stddev)?, number(count)?)),
+                Estimator::Quantile { low, high } => Some(ErrorBar::from_interval(number(low)?, number(high)?)),
+                Estimator::Replicated => replicated(),
+                Estimator::Probability { count } => {
+                    let trials = (number(count)? / self.repeats).max(1.0);
+                    let bar = if value.min(1.0 - value) * trials < HITS_MIN { None } else { replicated() };
+                    // Stratified replicates can all have the same number of successes, although that is not exact.
+                    let bar =
+                        bar.filter(|bar| bar.stderr > 0.0).unwrap_or_else(|| ErrorBar::for_probability(value, trials));
+                    Some(ErrorBar { low: bar.low.max(0.0), high: bar.high.min(1.0), ..bar })
+                }
+            }
+        };
+        let cells = |bar: ErrorBar| [bar.stderr, bar.low, bar.high].map(|x| Scalar::Float(canonical(x)));
+        (0..self.bars.len()).flat_map(|index| bar(index).map_or([const { Scalar::Empty }; 3], cells)).collect()
+    }
+
+    /// Adds the error columns to the next block of groups, and removes the groups of single replicates. `pending` carries
+    /// their estimates from one block to the next.
+    pub(super) fn apply(&self, mut block: Block, pending: &mut Vec<Vec<f64>>) -> Result<Block, ReduceError> {
+        let width = block.columns.len() - usize::from(self.replicates.is_some());
+        let is_pooled = match self.replicates {
+            Some(replicates) => self.estimate_replicates(&mut block, replicates)?,
+            None => vec![true; block.len],
+        };
+        pending.resize(self.bars.len(), Vec::new());
+        let (mut kept, mut errors) = (Vec::new(), Vec::new());
+        for (row, is_pooled) in is_pooled.into_iter().enumerate() {
+            if is_pooled {
+                kept.push(row);
+                errors.push(self.cells(&|column| cell_of(&block, column, row), pending));
+                pending.iter_mut().for_each(Vec::clear);
+            } else {
+                for (estimates, (_, column, _)) in pending.iter_mut().zip(&self.bars) {
+                    estimates.extend(number_of(&cell_of(&block, *column, row)));
+                }
+            }
+        }
+        block.columns.truncate(width);
+        block.nulls.truncate(width);
+        let mut block = rows_of(&block, &kept);
+        for index in 0..self.names().count() {
+            let (column, nulls) = column_of_values(ColumnType::Float, &mut errors.iter().map(|own| own[index].clone()));
+            block.columns.push(column);
+            block.nulls.push(nulls);
+        }
+        Ok(block)
+    }
+
+    /// Removes the replicate key from a block, and computes every estimate in each group. Returns which groups are pooled.
+    fn estimate_replicates(&self, block: &mut Block, replicates: Replicates) -> Result<Vec<bool>, ReduceError> {
+        block.nulls.remove(self.keys);
+        let Column::Int(numbers) = block.columns.remove(self.keys) else { return Err(ReduceError::Mismatch) };
+        let is_pooled = Vec::from_iter(numbers.iter().map(|number| number.cast_unsigned() >= replicates.count()));
+        for row in (0..block.len).filter(|row| !is_pooled[*row]) {
+            let scale = replicates.scale(numbers[row].cast_unsigned());
+            for column in &self.sums {
+                match &mut block.columns[*column] {
+                    Column::Float(sums) => sums[row] *= scale,
+                    Column::Int(sums) => sums[row] = (sums[row] as f64 * scale).round() as i64,
+                    _ => return Err(ReduceError::Mismatch),
+                }
+            }
+        }
+        if self.has_indices {
+            for (_, column, _) in &self.bars {
+                let sum = |column, row| number_of(&cell_of(block, column, row));
+                let index =
+                    |row| Some(sum(*column, row)? / sum(block.columns.len() - 1, row)?).filter(|x| x.is_finite());
+                let mut indices = (0..block.len).map(|row| index(row).map_or(Scalar::Empty, Scalar::Float));
+                (block.columns[*column], block.nulls[*column]) = column_of_values(ColumnType::Float, &mut indices);
+            }
+        }
+        self.formulas.add_formulas(block)?;
+        Ok(is_pooled)
+    }
+}
+
+pub(super) fn cell_of(block: &Block, column: usize, row: usize) -> Scalar {
+    if block.nulls[column].as_ref().is_some_and(|nulls| nulls[row]) {
+        Scalar::Empty
+    } else {
+        block.columns[column].get(row)
+    }
+}
+
+/// Returns the hidden last key of a job with replicates.
+pub(super) fn replicate_key() -> (String, ColumnType) {
+    ("(replicate)".into(), ColumnType::Int)
+}
+
+/// Returns the values of the replicate key with which each row of a block is added: its own replicate, and the pool.
+pub(super) fn replicate_keys(replicates: Replicates, block: &Block) -> [Column; 2] {
+    let mut numbers = Vec::with_capacity(block.len);
+    replicates
+        .runs(block.first_row, block.len)
+        .for_each(|run| numbers.resize(run.offsets.end, run.replicate.cast_signed()));
+    [numbers, vec![replicates.count().cast_signed(); block.len]].map(Column::Int)
+}
+
+/// Like [`GroupReducers::push`], once with each of the [`replicate_keys`].
+pub(super) fn push_replicated(
+    groups: &mut GroupReducers,
+    block: &Block,
+    (keys, replicate_keys): (&[KeyColumn<'_>], &[Column; 2]),
+    columns: &[&Values],
+    states: &[RowState],
+) -> Result<(), ReduceError> {
+    replicate_keys.iter().try_for_each(|column| {
+        groups.push(block, &[keys, &[KeyColumn { column, nulls: None }]].concat(), columns, states, None)
+    })
+}
