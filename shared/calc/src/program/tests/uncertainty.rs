@@ -128,3 +128,9 @@ fn replicates_and_indices_do_not_depend_on_shards() {
         }
     }
 }
+
+#[test]
+fn indexed_draw_is_one_input() {
+    let query = analysis("t = a; for(k, 3, t += z[k]); t", &["z[3]=normal(0,1)", "a=normal(0,1)"]);
+    assert_indices(&query, &[("a", [0.25, 0.25]), ("z[3]", [0.75, 0.75])]);
+}
