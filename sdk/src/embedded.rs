@@ -3,7 +3,9 @@
 
 use crate::service::JobService;
 use quipu_api::service::{self as parts, Code, ServiceError};
+use quipu_calc::budget::ByteBudget;
 use quipu_dataset::SharedStorage;
+use quipu_dataset::encode::ClientSpace;
 use quipu_master_core::dispatcher::{DispatcherHandle, WorkerConnection};
 use quipu_master_core::jobs::admission::Admission;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs, LocalMasterError};
@@ -81,6 +83,7 @@ impl Embedded {
         let mut admission = Admission::new(limits, &BTreeMap::new(), SharedDirs::Any);
         admission.stores = Arc::clone(&storage.stores);
         admission.limits.jobs_kept_max = JOBS_KEPT_MAX;
+        admission.unsorted_bytes_max = ClientSpace::unsorted_bytes_max(worker);
         let mut master = LocalMasterArgs::in_memory(admission);
         // Allow shorter shards, because dispatching a shard within one process needs no network round trip.
         master.tunables.scheduler.short_job_shard_min_ms = 2;
@@ -131,6 +134,10 @@ impl Embedded {
     #[doc(hidden)]
     pub fn parts(&self) -> Arc<dyn parts::JobService> {
         Arc::clone(&self.service) as Arc<dyn parts::JobService>
+    }
+
+    pub(crate) fn worker_budget(&self) -> Arc<ByteBudget> {
+        self.worker.budget()
     }
 
     /// Stops the cluster, and cancels its unfinished jobs.

@@ -154,6 +154,21 @@ fn dictionary_encoded_text_is_written_in_bounded_memory() {
 }
 
 #[test]
+fn full_sort_stays_within_the_configured_memory() {
+    const BYTES_MAX: u64 = 256 << 20;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (path, note) = (dir.path().join("in.csv"), "a".repeat(1_000));
+    let rows = Vec::from_iter((0..1_000).map(|row| format!("{},{note}\n", row * 7_919 % 1_009))).concat();
+    let table = "k,note\n".to_owned() + &rows.repeat(300);
+    std::fs::write(&path, &table).expect("written");
+    let mut sort = command::quipu(&["map", text(&path), "--sort", "k", "--slots", "2", "--quiet"]);
+    sort.env("QUIPU_WORKER__MEMORY_BYTES_MAX", BYTES_MAX.to_string());
+    let (peak, ran, bytes) = measured(sort.spawn().expect("start quipu"));
+    assert_eq!((ran.code, bytes), (Some(0), table.len() as u64), "{}", ran.err);
+    assert!(peak < BYTES_MAX, "{peak} bytes");
+}
+
+#[test]
 fn dictionary_encoded_text_is_evaluated_once() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dictionary(dir.path(), 50_000);

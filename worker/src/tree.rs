@@ -54,6 +54,7 @@ pub struct WorkerTree {
     supervisor: ActorRef<SupervisorMessage>,
     agent: watch::Receiver<Option<ActorRef<AgentMessage>>>,
     left: watch::Receiver<bool>,
+    budget: Arc<ByteBudget>,
 }
 
 /// The live executors, by slot.
@@ -83,7 +84,8 @@ impl WorkerTree {
             left: left_sender,
         };
 
-        let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", args.memory_bytes_max));
+        let budget = ByteBudget::new("worker.memory_bytes_max", args.memory_bytes_max);
+        let memory = RunMemory::new(Arc::clone(&budget));
         let storage = Arc::new(args.storage);
         let mut children = Vec::with_capacity(slots + 1);
         children.push(agent_child(agent_args, Arc::clone(&agent_sender), Arc::clone(&executors)));
@@ -103,7 +105,12 @@ impl WorkerTree {
         let supervisor_args =
             SupervisorArgs { name: "worker".into(), children, intensity: RestartIntensity::default() };
         let (supervisor, _) = Actor::spawn(None, Supervisor, supervisor_args).await?;
-        Ok(Self { supervisor, agent, left })
+        Ok(Self { supervisor, agent, left, budget })
+    }
+
+    /// Returns the memory budget of the executors.
+    pub fn budget(&self) -> Arc<ByteBudget> {
+        Arc::clone(&self.budget)
     }
 
     pub fn agent(&self) -> watch::Receiver<Option<ActorRef<AgentMessage>>> {

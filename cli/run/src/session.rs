@@ -77,7 +77,7 @@ impl Context {
 pub struct Session {
     pub service: Arc<dyn JobService>,
     /// Keeps an embedded cluster alive.
-    pub(crate) _cluster: Option<Cluster>,
+    pub(crate) cluster: Option<Cluster>,
     pub remote: bool,
     pub ui: Terminal,
     pub signals: Signals,
@@ -109,7 +109,7 @@ impl Session {
         let session = Self {
             planner: Planner { service: Arc::clone(&service), is_remote: false, config: Arc::default(), opener },
             service,
-            _cluster: None,
+            cluster: None,
             remote: false,
             ui,
             signals,
@@ -136,7 +136,7 @@ impl Session {
         };
         Ok(Self {
             service: Arc::clone(cluster.parts()),
-            _cluster: Some(cluster),
+            cluster: Some(cluster),
             remote: context.config().client.cluster.is_some(),
             ui: context.ui.clone(),
             signals,
@@ -171,7 +171,8 @@ impl Session {
 
     /// Returns the memory and the threads with which this client sorts rows.
     pub(crate) fn sort_space(&self) -> Box<ClientSpace> {
-        Box::new(ClientSpace::new(&self.planner.config.worker, quipu_net::host::memory_bytes_max()))
+        let worker = self.cluster.as_ref().and_then(Cluster::worker_budget);
+        Box::new(ClientSpace::new(&self.planner.config.worker, quipu_net::host::memory_bytes_max(), worker))
     }
 
     pub fn note(&self, text: Arguments<'_>) {

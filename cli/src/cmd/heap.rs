@@ -22,16 +22,23 @@ pub(crate) const MASTER_TRIM_PERIOD: Duration = Duration::from_secs(10);
 pub(crate) const WORKER_TRIM_PERIOD: Duration = Duration::from_secs(60);
 /// Approximate size of the chunks that an upload or a shard's input holds in memory at once.
 const TRANSFER_BYTES: usize = 2 << 20;
+/// The most freed memory at the end of an arena that is kept for later shards.
+const KEPT_BYTES_MAX: u64 = 64 << 20;
 
 /// Makes the allocator keep freed buffers for the next shard, because getting new pages from the system takes longer
-/// than computing the values that fill them.
-pub(crate) fn keep_freed_buffers() {
+/// than computing the values that fill them. Each thread keeps only a small part of `memory_bytes_max`, unless that is 0.
+pub(crate) fn keep_freed_buffers(memory_bytes_max: u64) {
+    #[cfg_attr(not(target_env = "gnu"), expect(unused_variables))]
+    let kept_bytes =
+        if memory_bytes_max == 0 { KEPT_BYTES_MAX } else { KEPT_BYTES_MAX.min(memory_bytes_max / 64) } as i32;
     #[cfg(target_env = "gnu")]
     #[allow(unsafe_code, reason = "a function of the C library")]
     // SAFETY: `mallopt` takes two numbers, and is called before the process has a second thread.
     unsafe {
-        nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, 16 << 20);
-        nix::libc::mallopt(nix::libc::M_TRIM_THRESHOLD, 64 << 20);
+        nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, kept_bytes / 4);
+        nix::libc::mallopt(nix::libc::M_TRIM_THRESHOLD, kept_bytes);
+        // Otherwise a thread's arena grows by one page for each system call.
+        nix::libc::mallopt(nix::libc::M_TOP_PAD, kept_bytes / 4);
     }
 }
 

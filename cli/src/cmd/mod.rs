@@ -351,10 +351,12 @@ fn start(cli: Cli) -> ExitCode {
 }
 
 fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
-    if matches!(cli.command, Command::Map(_) | Command::Worker(_)) {
-        heap::keep_freed_buffers();
-    }
     let (sources, loaded) = cli.load_config()?;
+    match cli.command {
+        Command::Map(_) => heap::keep_freed_buffers(loaded.config.worker.memory_bytes_max),
+        Command::Worker(_) => heap::keep_freed_buffers(0),
+        _ => {}
+    }
     for warning in &loaded.warnings {
         ui.alert(warning);
     }

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The maximum number of namespaces that hold a permit at once. The work under each permit uses one CPU, and its memory
-/// is not charged to any memory budget.
+/// The maximum number of namespaces that hold a permit at once. The work under each permit uses one CPU, or a few for
+/// a sort, and its memory is not charged to any memory budget.
 const PERMITS_MAX: usize = 2;
 
 /// The permits for one kind of work.

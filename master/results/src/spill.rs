@@ -66,7 +66,7 @@ impl RunFile for SpilledRun {
     }
 }
 
-/// The memory budget and the spill file for sorting rows.
+/// The memory budget, the threads and the spill file for sorting rows.
 pub struct SortSpill {
     disk: DiskResults,
     charges: Vec<Charge>,
@@ -81,6 +81,10 @@ impl SortSpill {
 impl SortSpace for SortSpill {
     fn memory_bytes(&self) -> usize {
         self.disk.memory_bytes_max().min(TemporarySpace.memory_bytes())
+    }
+
+    fn threads(&self) -> usize {
+        std::thread::available_parallelism().map_or(1, usize::from)
     }
 
     fn create_file(&mut self) -> io::Result<File> {

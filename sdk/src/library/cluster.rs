@@ -11,6 +11,7 @@ use futures_util::stream::BoxStream;
 use quipu_api::driver::{self, EvalRunner};
 use quipu_api::eval::{EvalRequest, Evaluated, Outcome};
 use quipu_api::service::{self as parts, JobView, ServiceError, SubmitRequest};
+use quipu_calc::budget::ByteBudget;
 use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::render::EvalOutcome;
 use quipu_node::config::{Config, LimitsConfig, WorkerConfig};
@@ -77,6 +78,12 @@ impl Cluster {
 
     pub(super) fn is_embedded(&self) -> bool {
         self.embedded.is_some()
+    }
+
+    /// Returns the memory budget of the embedded worker, if there is one.
+    #[doc(hidden)]
+    pub fn worker_budget(&self) -> Option<Arc<ByteBudget>> {
+        self.embedded.as_deref().map(Embedded::worker_budget)
     }
 
     pub(super) fn config(&self) -> Arc<Config> {

@@ -90,7 +90,7 @@ impl Cluster {
 
     async fn fill_window(&self, mut spec: JobSpec, window: &SortLimit) -> Result<WindowAttempt, Error> {
         let (full, mut bytes) = (LimitReached::default(), Vec::new());
-        let space = ClientSpace::new(&self.config().worker, quipu_net::host::memory_bytes_max());
+        let space = ClientSpace::new(&self.config().worker, quipu_net::host::memory_bytes_max(), self.worker_budget());
         let mut encoder = window.encoder_within(&mut spec, &full, Box::new(space));
         spec.client_limit = window.row_limit();
         let unreadable = |error: io::Error| Error::Results(error.to_string());

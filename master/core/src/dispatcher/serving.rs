@@ -227,6 +227,8 @@ pub(super) fn window(entry: &JobEntry) -> Option<u64> {
         Some(bytes) => (RESULT_WINDOW_BYTES / bytes).max(shards_rows.min(LONG_ROWS_BYTES_MAX / bytes)),
         None => (RESULT_WINDOW_BYTES / entry.admitted.row_bytes.max(1)).max(shards_rows).max(long_shards_rows(entry)),
     };
+    let row_bytes = entry.results.row_bytes().max(entry.admitted.row_bytes).max(1);
+    let rows = entry.admitted.unsorted_bytes_max.map_or(rows, |bytes| rows.min(bytes / row_bytes));
     Some(entry.results.window_start().saturating_add(rows.max(1)))
 }
 

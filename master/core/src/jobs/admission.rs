@@ -63,6 +63,8 @@ pub struct Admission {
     /// Functions that formulas may call without defining them.
     pub library: Arc<LibraryTable>,
     pub data_zones: Arc<super::data_zones::DataZones>,
+    /// In an embedded cluster with a memory limit, the memory for rows that wait for their client's sort.
+    pub unsorted_bytes_max: Option<u64>,
 }
 
 pub struct AdmittedJob {
@@ -80,6 +82,8 @@ pub struct AdmittedJob {
     pub header: Vec<u8>,
     /// The expected bytes of output per row.
     pub row_bytes: u64,
+    /// [`Admission::unsorted_bytes_max`], if it applies to this job.
+    pub unsorted_bytes_max: Option<u64>,
     /// Whether workers open the table themselves.
     pub shared_input: bool,
     /// The columns of the table that workers read.
@@ -125,6 +129,7 @@ impl Admission {
             webhooks,
             library,
             data_zones: Arc::default(),
+            unsorted_bytes_max: None,
         }
     }
 
@@ -257,6 +262,7 @@ impl Admission {
             selector: has_selector.then(|| Arc::new(RowSelector::new(spec, &program))),
             header: if spec.sink.is_some() || has_selector { Vec::new() } else { program.header().to_vec() },
             row_bytes: program.row_bytes(),
+            unsorted_bytes_max: self.unsorted_bytes_of(spec),
             shared_input: spec.reads_shared_file(),
             read_columns: program.read_columns().into(),
         })

@@ -56,6 +56,8 @@ const WINDOW_BYTES_TARGET: u64 = 8 << 20;
 /// The factor by which the shards that compute the arguments of window functions are longer than usual, because each
 /// partition reads from all of those shards.
 const ARGUMENT_ROWS_FACTOR: u64 = 4;
+/// The number of shards that fit in [`Admission::unsorted_bytes_max`].
+const UNSORTED_SHARDS: u64 = 4;
 
 impl Admission {
     /// Returns the plan of a job that was admitted earlier, or `None` if its spec no longer compiles.
@@ -64,11 +66,20 @@ impl Admission {
         Some(self.plan(&program, spec))
     }
 
+    /// Returns the memory for rows that wait for the sort of the job's client, if it is limited. Few rows wait if shards
+    /// keep a threshold.
+    pub(super) fn unsorted_bytes_of(&self, spec: &JobSpec) -> Option<u64> {
+        let is_sorted = spec.client_selects_rows() && !spec.row_sort_keys().is_empty();
+        let keeps_many = spec.client_limit.is_none_or(|rows| rows > THRESHOLD_ROWS_MAX);
+        if is_sorted && keeps_many { self.unsorted_bytes_max } else { None }
+    }
+
     pub(super) fn plan(&self, program: &JobProgram, spec: &JobSpec) -> JobPlan {
         let plan = plan(program, spec);
-        if let Some(rows) =
-            WINDOW_BYTES_TARGET.checked_div(program.window_passes().iter().map(WindowPass::row_bytes).sum())
-        {
+        let window_rows =
+            WINDOW_BYTES_TARGET.checked_div(program.window_passes().iter().map(WindowPass::row_bytes).sum());
+        let unsorted_rows = self.unsorted_bytes_of(spec).map(|bytes| bytes / UNSORTED_SHARDS / program.row_bytes());
+        if let Some(rows) = window_rows.into_iter().chain(unsorted_rows).min() {
             let shard_rows_max = plan.shard_rows_max.min(rows.max(1).next_multiple_of(plan.granule));
             return JobPlan { shard_rows_max, initial_rows: plan.initial_rows.min(shard_rows_max), ..plan };
         }

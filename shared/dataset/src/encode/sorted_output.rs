@@ -183,7 +183,7 @@ mod tests {
         sink.end(&mut expected).unwrap();
         for (memory_bytes, threads) in [(1 << 30, 3), (4 << 20, 1)] {
             let codec = RowCodec::new(input[0].schema_ref(), &[SortKey::parse("k")], &[0, 1, 2], &[]).unwrap();
-            let mut sorter = BatchSorter::new(codec, usize::MAX, Box::new(ClientSpace { memory_bytes, threads }));
+            let mut sorter = BatchSorter::new(codec, usize::MAX, Box::new(ClientSpace::fixed(memory_bytes, threads)));
             input.iter().for_each(|batch| sorter.push(batch).unwrap());
             assert!(written(sorter, RowFormat::Parquet) == expected, "{memory_bytes} bytes");
         }

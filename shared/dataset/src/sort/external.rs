@@ -10,7 +10,7 @@ use std::io;
 use std::ops::Range;
 
 /// A sort uses at most one thread for this much memory.
-const THREAD_BYTES_MIN: usize = 32 << 20;
+const THREAD_BYTES_MIN: usize = 8 << 20;
 /// The most memory that is set aside for one task.
 const TASK_BYTES_MAX: usize = 192 << 20;
 /// A task has its rows in memory this many times: unsorted, sorted and encoded.
@@ -27,6 +27,7 @@ const SLACK_ROWS: usize = 4_096;
 /// The division of a sort's memory.
 #[derive(Clone, Copy)]
 pub(crate) struct SortSizes {
+    memory: usize,
     pub(crate) threads: usize,
     /// The input of a task that sorts a run.
     pub(crate) run_bytes: usize,
@@ -38,12 +39,11 @@ pub(crate) struct SortSizes {
 }
 
 impl SortSizes {
-    fn new(space: &dyn SortSpace) -> Self {
-        let memory = space.memory_bytes();
-        let threads = space.threads().min(memory / THREAD_BYTES_MIN).max(1);
+    fn new(memory: usize, threads: usize) -> Self {
         let task_bytes = TASK_BYTES_MAX.min(memory / 3 * 2 / (threads + 1));
         let range_bytes = (task_bytes / TASK_COPIES).max(1);
         Self {
+            memory,
             threads,
             run_bytes: range_bytes.min(RUN_BYTES_MAX),
             range_bytes,
@@ -92,13 +92,15 @@ pub(crate) struct ExternalSort {
 impl ExternalSort {
     /// Creates a sort that keeps the first `limit` rows in key order.
     pub(crate) fn new(limit: usize, space: Box<dyn SortSpace>) -> Self {
-        let sizes = SortSizes::new(&*space);
+        let memory = space.memory_bytes();
+        let sizes = SortSizes::new(memory, space.threads().min(memory / THREAD_BYTES_MIN).max(1));
         let sorting = OrderedTasks::new(sizes.threads);
         Self { sizes, limit, space, file: None, spilled: Vec::new(), held: VecDeque::new(), sorting }
     }
 
     /// Adds the rows that `input` returns: at least one part, and about [`SortSizes::run_bytes`] in all.
     pub(crate) fn push(&mut self, input: SortTask<Vec<SortRows>>) -> io::Result<()> {
+        self.sizes = SortSizes::new(self.sizes.memory.min(self.space.memory_bytes()), self.sizes.threads);
         let (limit, page_bytes) = (self.limit, self.sizes.page_bytes);
         let sorted = self.sorting.push(Box::new(move || MemoryRun::new(&input()?, limit, page_bytes)))?;
         sorted.map_or(Ok(()), |run| self.hold(run))
@@ -197,6 +199,8 @@ mod tests {
     use arrow_array::cast::AsArray;
     use arrow_array::types::UInt32Type;
     use arrow_array::{LargeBinaryArray, UInt32Array};
+    use quipu_calc::budget::ByteBudget;
+    use quipu_node::config::WorkerConfig;
     use std::fs::File;
     use std::sync::Arc;
 
@@ -218,7 +222,7 @@ mod tests {
             for (limit, memory_bytes) in
                 [0, 1, 25, 3_000, usize::MAX].into_iter().flat_map(|limit| [(limit, 20_000), (limit, usize::MAX)])
             {
-                let mut sort = ExternalSort::new(limit, Box::new(ClientSpace { memory_bytes, threads: 3 }));
+                let mut sort = ExternalSort::new(limit, Box::new(ClientSpace::fixed(memory_bytes, 3)));
                 numbers.chunks(150).for_each(|run| push(&mut sort, run, key).unwrap());
                 assert_eq!(sort.spilled.is_empty(), count <= 1 || limit <= 1 || memory_bytes == usize::MAX);
                 let mut values = Vec::<u32>::new();
@@ -233,6 +237,18 @@ mod tests {
                 assert!(values.iter().eq(expected), "{count} keys of {key_bytes} bytes, {limit}, {memory_bytes}");
             }
         }
+    }
+
+    #[test]
+    fn sort_spills_when_the_worker_takes_the_memory() {
+        let config = WorkerConfig { slots: 1, memory_bytes_max: 256 << 20, ..WorkerConfig::default() };
+        let worker = ByteBudget::new("memory", config.memory_bytes_max);
+        let mut sort = ExternalSort::new(usize::MAX, Box::new(ClientSpace::new(&config, None, Some(worker.clone()))));
+        (0..8).for_each(|run| push(&mut sort, &[run], |_| vec![0; 1 << 20]).unwrap());
+        assert!(sort.spilled.is_empty());
+        let _lookup = worker.charge(200 << 20).unwrap();
+        push(&mut sort, &[8], |_| vec![1]).unwrap();
+        assert!(sort.held_bytes() < 3 << 20);
     }
 
     #[test]
@@ -257,7 +273,7 @@ mod tests {
 
     #[test]
     fn sort_with_a_small_row_limit_buffers_few_records() {
-        let mut sort = ExternalSort::new(10, Box::new(ClientSpace { memory_bytes: usize::MAX, threads: 1 }));
+        let mut sort = ExternalSort::new(10, Box::new(ClientSpace::fixed(usize::MAX, 1)));
         for run in Vec::from_iter((0..50_000).rev()).chunks(50) {
             push(&mut sort, run, |n| n.to_be_bytes().into()).unwrap();
             assert!(sort.held_rows() <= 20 + SLACK_ROWS);

@@ -1,12 +1,20 @@
 //! The memory, threads and disk space that a sort may use.
 
+use quipu_calc::budget::ByteBudget;
 use quipu_node::config::WorkerConfig;
 use std::fs::File;
 use std::io;
+use std::sync::Arc;
+
+/// The memory of a client before it has any rows: code, stacks and caches.
+const PROGRAM_BYTES: u64 = 48 << 20;
+/// A client's sort has this much memory even if none is left.
+const SORT_BYTES_MIN: u64 = 8 << 20;
 
 /// Provides the memory budget, the threads and the spill file for an external sort.
 pub trait SortSpace: Send {
-    /// Returns the memory budget in bytes. Rows that do not fit are spilled to a file.
+    /// Returns the memory budget in bytes. Rows that do not fit are spilled to a file. The budget may shrink during
+    /// the sort.
     fn memory_bytes(&self) -> usize {
         128 << 20
     }
@@ -36,32 +44,57 @@ impl SortSpace for TemporarySpace {
 }
 
 /// The [`SortSpace`] of a client, which spills to the system's temporary directory.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ClientSpace {
-    pub(crate) memory_bytes: usize,
-    pub(crate) threads: usize,
+    memory: ClientMemory,
+    threads: usize,
+}
+
+#[derive(Clone, Debug)]
+enum ClientMemory {
+    /// The sort has these bytes to itself.
+    Own(usize),
+    /// The sort has what an embedded worker leaves of `bytes`.
+    Shared { bytes: u64, worker: Option<Arc<ByteBudget>> },
 }
 
 impl ClientSpace {
-    /// Creates a space with the slots and the memory of `config`. Their defaults are all cores, and a quarter of
-    /// `machine_bytes`.
-    pub fn new(config: &WorkerConfig, machine_bytes: Option<u64>) -> Self {
-        let bytes = match config.memory_bytes_max {
-            0 => machine_bytes.map(|bytes| bytes / 4),
-            bytes => Some(bytes),
-        };
+    /// Creates a space with the slots of `config`, or all cores. If `config` limits the memory, the sort shares it with
+    /// the rest of the process, including an embedded worker with the budget `worker`. Otherwise the sort has a quarter
+    /// of `machine_bytes`.
+    pub fn new(config: &WorkerConfig, machine_bytes: Option<u64>, worker: Option<Arc<ByteBudget>>) -> Self {
         let threads = match config.slots {
             0 => std::thread::available_parallelism().map_or(1, usize::from),
             slots => slots as usize,
         };
-        let memory_bytes = bytes.and_then(|bytes| bytes.try_into().ok()).unwrap_or(TemporarySpace.memory_bytes());
-        Self { memory_bytes, threads }
+        let Some(unsorted) = Self::unsorted_bytes_max(config) else {
+            let bytes = machine_bytes.and_then(|bytes| (bytes / 4).try_into().ok());
+            return Self::fixed(bytes.unwrap_or(TemporarySpace.memory_bytes()), threads);
+        };
+        let bytes = config.memory_bytes_max.saturating_sub(PROGRAM_BYTES + unsorted);
+        Self { memory: ClientMemory::Shared { bytes, worker }, threads }
+    }
+
+    pub(crate) fn fixed(memory_bytes: usize, threads: usize) -> Self {
+        Self { memory: ClientMemory::Own(memory_bytes), threads }
+    }
+
+    /// Returns the memory for rows on their way from the shards to the sort, if `config` limits the memory.
+    pub fn unsorted_bytes_max(config: &WorkerConfig) -> Option<u64> {
+        (config.memory_bytes_max > 0).then_some(config.memory_bytes_max / 8)
     }
 }
 
 impl SortSpace for ClientSpace {
     fn memory_bytes(&self) -> usize {
-        self.memory_bytes
+        match &self.memory {
+            ClientMemory::Own(bytes) => *bytes,
+            ClientMemory::Shared { bytes, worker } => {
+                let left = bytes.saturating_sub(worker.as_ref().map_or(0, |budget| budget.used()));
+                // The other half is for the encoder of the output, and for freed memory that the allocator keeps.
+                (left / 2).max(SORT_BYTES_MIN).try_into().unwrap_or(usize::MAX)
+            }
+        }
     }
 
     fn threads(&self) -> usize {
