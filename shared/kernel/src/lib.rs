@@ -2,6 +2,7 @@
 //!
 //! [`math`] defines each numeric function once, bit for bit; [`calendar`] and [`decimal`] do the same for dates and
 //! decimals. [`budget`] and [`memory`] account for bytes before they are allocated, and [`control`] cancels a run.
+//! [`snappy`] is here because this crate is optimised in every profile.
 //!
 //! Parsing formulas, reading files and scheduling do not belong here.
 
@@ -16,5 +17,6 @@ pub mod decimal;
 pub mod math;
 pub mod memory;
 pub mod prefetch;
+pub mod snappy;
 pub mod syntax;
 pub mod text;

@@ -26,8 +26,8 @@ pub(super) fn filled<E>(len: usize, fill: impl FnOnce(&mut [u8]) -> Result<(), E
     // Round the buffer size up, so that the pages of a column, whose lengths differ slightly, can reuse the same
     // buffer.
     let size = len.next_multiple_of(len.next_power_of_two() / 16);
-    let idle =
-        IDLE.with_borrow_mut(|idle| idle.iter().rposition(|buffer| buffer.len() == size).map(|at| idle.remove(at)));
+    let fits = |buffer: &Vec<u8>| (len..=size + size / 4).contains(&buffer.len());
+    let idle = IDLE.with_borrow_mut(|idle| idle.iter().rposition(fits).map(|at| idle.remove(at)));
     let mut buffer = ReusedBuffer(idle.unwrap_or_else(|| vec![0; size]));
     fill(&mut buffer.0[..len])?;
     Ok(Bytes::from_owner(buffer).slice(..len))

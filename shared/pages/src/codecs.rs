@@ -5,6 +5,7 @@
 //! and charged to the memory budget.
 
 use parquet::basic::Compression;
+use quipu_kernel::snappy;
 use std::cell::RefCell;
 use std::io::{self, Read, Write};
 
@@ -96,7 +97,10 @@ impl Codec {
 pub(super) fn decompress(codec: Compression, packed: &[u8], out: &mut [u8]) -> io::Result<()> {
     let len = match codec {
         _ if out.is_empty() => 0,
-        Compression::SNAPPY => snap::raw::Decoder::new().decompress(packed, out)?,
+        Compression::SNAPPY => {
+            snappy::decompress(packed, out).ok_or_else(|| io::Error::other("its Snappy data is damaged"))?;
+            out.len()
+        }
         Compression::ZSTD(_) => ZSTD.with_borrow_mut(|context| context.decompress_to_buffer(packed, out))?,
         Compression::GZIP(_) => read_into(flate2::bufread::MultiGzDecoder::new(packed), out)?,
         Compression::BROTLI(_) if packed.first() != Some(&BROTLI_LARGE_WINDOW) => {
@@ -152,6 +156,52 @@ fn decompressed_page_must_have_its_declared_length() {
             let mut out = vec![1; len];
             let unpacked = decompress(codec, &packed, &mut out).ok().map(|()| &out);
             assert!(unpacked == (len == page.len()).then_some(&page), "{codec} {len}");
+        }
+    }
+}
+
+#[test]
+fn snappy_decoder_agrees_with_the_snap_crate_on_intact_and_damaged_streams() {
+    let mut state = 1_u64;
+    let mut below = |end: usize| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 33) as usize % end
+    };
+    for _ in 0..2_000 {
+        // Generate every kind of element, including those that no encoder prefers.
+        let (mut stream, mut len) = (vec![0; 3], 0);
+        for _ in 0..=below(150) {
+            let (longest, farthest) = ([4, 18, 60][below(3)], [3, 20, 70, 2_047][below(4)]);
+            let (mut size, distance) = (1 + below(longest), 1 + below(farthest.min(len).max(1)));
+            let [low, high] = (distance as u16).to_le_bytes();
+            match if len == 0 { 0 } else { below(8) } {
+                0..=2 => {
+                    match below(20).checked_sub(16) {
+                        None => stream.push(4 * (size as u8 - 1)),
+                        Some(zeros) => stream.extend(&[4 * (60 + zeros as u8), size as u8 - 1, 0, 0, 0][..2 + zeros]),
+                    }
+                    stream.extend((0..size).map(|_| below(256) as u8));
+                }
+                3 | 4 => {
+                    size = 4 + size % 8;
+                    stream.extend([32 * high + 4 * (size as u8 - 4) + 1, low]);
+                }
+                5 | 6 => {
+                    size += below(5);
+                    stream.extend([4 * (size as u8 - 1) + 2, low, high]);
+                }
+                _ => stream.extend([4 * (size as u8 - 1) + 3, low, high, 0, 0]),
+            }
+            len += size;
+        }
+        stream[..3].copy_from_slice(&[len as u8 | 0x80, (len >> 7) as u8 | 0x80, (len >> 14) as u8]);
+        for damages in 0..4 {
+            let (mut out, mut expected) = (vec![1; len], vec![2; len]);
+            let is_valid = snap::raw::Decoder::new().decompress(&stream, &mut expected) == Ok(len);
+            assert!(is_valid || damages > 0);
+            assert_eq!(snappy::decompress(&stream, &mut out).map(|()| out), is_valid.then_some(expected), "{stream:?}");
+            let at = below(stream.len());
+            if damages == 2 { stream.truncate(at + 1) } else { stream[at] = (below(2) * below(256)) as u8 }
         }
     }
 }

@@ -187,7 +187,8 @@ impl ChunkReader {
             let len = Some(count * self.storage.width()).filter(|len| *len <= bytes.len()).ok_or(Damaged)?;
             return Ok(Dictionary::Numbers(bytes.slice(..len)));
         }
-        let (mut list, mut too_long, mut rest) = (TextList::default(), HashMap::new(), &bytes[..]);
+        let (mut list, mut too_long, mut rest) =
+            (TextList::with_capacity(count, bytes.len()), HashMap::new(), &bytes[..]);
         while list.len() < count {
             let first = list.len();
             let len = find_texts(rest, (count - first).min(BLOCK_ROWS as usize), &mut scratch.spans)?;

@@ -14,6 +14,11 @@ pub struct TextList {
 }
 
 impl TextList {
+    /// Creates an empty list with space for `count` strings of `bytes` in all.
+    pub fn with_capacity(count: usize, bytes: usize) -> Self {
+        Self { buffer: String::with_capacity(bytes), spans: Vec::with_capacity(count), longest: 0 }
+    }
+
     /// Returns the number of strings.
     #[inline]
     pub fn len(&self) -> usize {
