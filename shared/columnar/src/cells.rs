@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// Minimum total size of a block's strings at which strings that several rows share are copied once, not per row.
 const SHARED_BYTES_MIN: u64 = 1024 * 1024;
 
-const MILLISECONDS_A_DAY: i64 = 86_400_000;
+pub(super) const MILLISECONDS_A_DAY: i64 = 86_400_000;
 
 /// The errors of invalid cells, each with the index of the cell's row in the block.
 pub(crate) type Faults = Vec<(usize, RowError)>;

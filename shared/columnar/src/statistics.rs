@@ -1,8 +1,10 @@
 //! Uses Parquet's statistics to find the row groups and pages in which no row satisfies a predicate.
 
 use super::ColumnOrigin;
+use super::cells::MILLISECONDS_A_DAY;
 use super::guard::guarded;
 use super::parquet_file::ParquetFile;
+use arrow_array::types::{ArrowPrimitiveType, Float16Type};
 use arrow_schema::{DataType, TimeUnit};
 use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::file::page_index::column_index::{ColumnIndexMetaData, PrimitiveColumnIndex};
@@ -193,14 +195,19 @@ pub(super) fn ends(statistics: &Statistics, ty: &DataType) -> Option<[Scalar; 2]
         (Statistics::Int32(typed), DataType::UInt32) if !is_signed_order => {
             both(typed, |int| Some(Scalar::Int(int.cast_unsigned().into())))
         }
-        (Statistics::Int32(_), DataType::Timestamp(..) | DataType::Date64) => None,
+        (Statistics::Int32(_), DataType::Timestamp(..)) => None,
+        (Statistics::Int32(typed), DataType::Date64) => both(typed, |days| Some(Scalar::Date((*days).into()))),
         (Statistics::Int32(typed), _) => both(typed, |int| from_integer((*int).into(), ty)),
         (Statistics::Int64(typed), _) => both(typed, |int| from_integer(*int, ty)),
         _ if is_signed_order => None,
         (Statistics::ByteArray(typed), _) if ty.is_string() => {
             both(typed, |text| Some(Scalar::String(text.as_utf8().ok()?.to_owned())))
         }
-        // Decimals of variable length are left out, because some writers order or truncate them as plain bytes.
+        (Statistics::FixedLenByteArray(typed), DataType::Float16) => both(typed, |bytes| {
+            let half = <Float16Type as ArrowPrimitiveType>::Native::from_le_bytes(bytes.data().try_into().ok()?);
+            Some(Scalar::Float(half.into()))
+        }),
+        (Statistics::ByteArray(typed), _) => both(typed, |bytes| from_units(big_endian(bytes.data())?, ty)),
         (Statistics::FixedLenByteArray(typed), _) => both(typed, |bytes| from_units(big_endian(bytes.data())?, ty)),
         _ => None,
     }
@@ -216,6 +223,7 @@ fn from_integer(int: i64, ty: &DataType) -> Option<Scalar> {
         // If neither end has its highest bit set, the signed and the unsigned order agree.
         T::UInt8 | T::UInt16 | T::UInt32 | T::UInt64 => (int >= 0).then_some(Scalar::Int(int)),
         T::Date32 => Some(Scalar::Date(int)),
+        T::Date64 => Some(Scalar::Date(int.div_euclid(MILLISECONDS_A_DAY))),
         T::Timestamp(TimeUnit::Second, _) => int.checked_mul(1_000_000).map(Scalar::Timestamp),
         T::Timestamp(TimeUnit::Millisecond, _) => int.checked_mul(1_000).map(Scalar::Timestamp),
         T::Timestamp(TimeUnit::Microsecond, _) => Some(Scalar::Timestamp(int)),
@@ -236,4 +244,33 @@ fn from_units(units: i128, ty: &DataType) -> Option<Scalar> {
 fn big_endian(bytes: &[u8]) -> Option<i128> {
     let (first, rest) = bytes.split_first().filter(|(_, rest)| rest.len() < size_of::<i128>())?;
     Some(rest.iter().fold(first.cast_signed().into(), |high: i128, byte| high << 8 | i128::from(*byte)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn date64_has_bounds_in_both_representations() {
+        let days = Statistics::int32(Some(-1), Some(2), None, None, false);
+        let milliseconds = Statistics::int64(Some(-1), Some(2 * MILLISECONDS_A_DAY + 5), None, None, false);
+        for statistics in [days, milliseconds] {
+            assert_eq!(ends(&statistics, &DataType::Date64), Some([-1, 2].map(Scalar::Date)));
+        }
+    }
+
+    #[test]
+    fn float16_has_bounds() {
+        let [least, greatest] = [0xc0, 0x3e].map(|high: u8| Some(vec![0, high].into()));
+        let statistics = Statistics::fixed_len_byte_array(least, greatest, None, None, false);
+        assert_eq!(ends(&statistics, &DataType::Float16), Some([-2.0, 1.5].map(Scalar::Float)));
+    }
+
+    #[test]
+    fn decimals_of_variable_length_have_bounds() {
+        let statistics =
+            Statistics::byte_array(Some(vec![0xff_u8].into()), Some(vec![1_u8, 0].into()), None, None, false);
+        let expected = [-1, 256].map(|units| Scalar::Decimal(Decimal::from_i64_units(units, 2)));
+        assert_eq!(ends(&statistics, &DataType::Decimal128(9, 2)), Some(expected));
+    }
 }

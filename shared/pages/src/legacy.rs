@@ -2,7 +2,7 @@
 //! is unknown.
 
 use super::thrift::without_foreign_fields;
-use parquet::basic::{ColumnOrder, SortOrder, Type};
+use parquet::basic::{ColumnOrder, ConvertedType, SortOrder, Type};
 use parquet::errors::Result;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, ParquetMetaDataReader};
 use parquet::file::statistics::Statistics;
@@ -21,6 +21,12 @@ pub fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
         let column = file.schema_descr().column(*leaf);
         match file.column_order(*leaf) {
             ColumnOrder::UNKNOWN => true,
+            _ if column.physical_type() == Type::BYTE_ARRAY
+                && column.converted_type() == ConvertedType::DECIMAL
+                && !file.created_by().is_some_and(orders_variable_decimals) =>
+            {
+                true
+            }
             // Writers that declare no column order computed min/max with signed comparisons, and compared decimals byte
             // by byte. Their statistics are therefore unreliable for binary and unsigned columns.
             ColumnOrder::UNDEFINED => {
@@ -78,12 +84,23 @@ pub fn without_bounds(statistics: &Statistics) -> Statistics {
     }
 }
 
+/// Returns the version in `created_by`, if that names `writer`.
+fn version_of(writer: &str, created_by: &str) -> Option<impl Iterator<Item = u32>> {
+    let parts = created_by.strip_prefix(writer)?.split(|sign: char| !sign.is_ascii_digit());
+    Some(parts.filter_map(|digits| digits.parse().ok()).take(3))
+}
+
+/// Returns whether a writer is known to order decimals of variable length by value. Others may compare or truncate them
+/// as plain bytes.
+fn orders_variable_decimals(created_by: &str) -> bool {
+    let since = [("parquet-mr", [1, 10, 0]), ("parquet-rs", [60, 0, 0])];
+    since.into_iter().any(|(writer, first)| version_of(writer, created_by).is_some_and(|version| version.ge(first)))
+}
+
 /// Returns whether the writer named in `created_by` omits the dictionary page's header from a column chunk's declared
 /// size.
 fn omits_dictionary_headers(created_by: &str) -> bool {
-    let Some(rest) = created_by.strip_prefix("parquet-mr") else { return false };
-    let numbers = rest.split(|sign: char| !sign.is_ascii_digit()).filter_map(|digits| digits.parse::<u32>().ok());
-    numbers.take(3).lt([1, 2, 9])
+    version_of("parquet-mr", created_by).is_some_and(|version| version.lt([1, 2, 9]))
 }
 
 #[test]
@@ -93,4 +110,12 @@ fn only_old_parquet_mr_omits_dictionary_header_from_chunk_size() {
     assert!(!omits_dictionary_headers("parquet-mr version 1.2.9"));
     assert!(!omits_dictionary_headers("parquet-mr version 1.12.0 (build 0)"));
     assert!(!omits_dictionary_headers("parquet-cpp version 1.0.0"));
+}
+
+#[test]
+fn only_known_writers_order_decimals_of_variable_length() {
+    assert!(orders_variable_decimals("parquet-mr version 1.12.0 (build 0)"));
+    assert!(!orders_variable_decimals("parquet-mr version 1.8.1"));
+    assert!(!orders_variable_decimals("parquet-rs version 53.0.0"));
+    assert!(!orders_variable_decimals("another version 99"));
 }
