@@ -142,10 +142,16 @@ impl RowIndex {
 }
 
 fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
-    let (parts, schema, _) = index.table();
-    // The master needs the footer of an uploaded part to send its row groups.
-    let has_upload = parts.iter().any(|part| matches!(part.place, PartLocation::Uploaded { .. }));
-    let identity = (schema.format.is_columnar() && !has_upload).then(|| dataset_identity(index)).flatten();
+    let (parts, schema, opener) = index.table();
+    let is_cached = parts.iter().all(|part| match part.place {
+        // The master needs the footer of an uploaded part to send its row groups.
+        PartLocation::Uploaded { .. } => false,
+        // Only an embedded master reads outside shared directories. Its client has just decoded the footers, so reading
+        // them costs little more than the cache key, for which the first shard would wait.
+        PartLocation::Shared { .. } => opener.dir(part).is_some(),
+        PartLocation::Object(_) => true,
+    });
+    let identity = (schema.format.is_columnar() && is_cached).then(|| dataset_identity(index)).flatten();
     let cached = identity.and_then(|identity| ROW_COUNTS.get(&identity)).inspect(|parts| index.adopt(parts, &[]));
     let built = index.build(|rows, last| report(IndexProgress { rows, last }));
     if let (Some(identity), None) = (identity, cached)

@@ -19,6 +19,8 @@ const MAGIC: &[u8] = b"PAR1";
 const MAGIC_ENCRYPTED: &[u8] = b"PARE";
 /// Size of a file's trailer: the footer's length and the magic.
 const TAIL_BYTES: usize = 8;
+/// Size of the first read from the end of a local file, which holds the whole footer of most small files.
+const END_BYTES: u64 = 4096;
 
 #[derive(Debug)]
 pub(super) struct ParquetFile {
@@ -31,7 +33,9 @@ impl ParquetFile {
         let bad = |reason: String| invalid(FORMAT, reason);
         let read = |offset, len| source.read(offset, len).map_err(|error| bad(error.to_string()));
         let tail_at = source.len().checked_sub(TAIL_BYTES as u64).ok_or_else(|| bad("it is too short".into()))?;
-        let tail = read(tail_at, TAIL_BYTES)?;
+        let end_at = if let Source::File { len, .. } = source { len.saturating_sub(END_BYTES) } else { tail_at };
+        let mut end = read(end_at, (source.len() - end_at) as usize)?;
+        let tail = end.split_off(end.len().saturating_sub(TAIL_BYTES));
         if tail.ends_with(MAGIC_ENCRYPTED) {
             return Err(bad("it is encrypted, and such files are not read".into()));
         }
@@ -45,7 +49,11 @@ impl ParquetFile {
         let footer_at = tail_at
             .checked_sub(footer_bytes)
             .ok_or_else(|| bad(format!("its footer has {footer_bytes} bytes, more than the file")))?;
-        let footer = Footer::decode(&read(footer_at, footer_bytes as usize)?, footer_at)?;
+        let footer = match footer_at.checked_sub(end_at) {
+            Some(start) => end.split_off(start as usize),
+            None => read(footer_at, footer_bytes as usize)?,
+        };
+        let footer = Footer::decode(&footer, footer_at)?;
         Ok(Self { source: Arc::new(source), footer })
     }
 

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use parquet::basic::{Compression, Encoding, Type};
 use parquet::column::page::{Page, PageMetadata, PageReader};
 use parquet::errors::Result;
-use parquet::file::metadata::RowGroupMetaData;
+use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_kernel::budget::Charge;
@@ -32,6 +32,10 @@ use std::sync::Arc;
 const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// Smaller pages of at least this size are cached only if they cross a shard's boundary, and only until they are used.
 const SPLIT_BYTES_MIN: u32 = 128 * 1024;
+/// A column chunk of a local file is read at once if it has at most this size. Otherwise each page takes two reads.
+const SMALL_CHUNK_BYTES_MAX: u64 = 32 * 1024;
+/// Small chunks are read at once only while less than this part of the memory budget is used.
+const SMALL_CHUNKS_PART: u64 = 16;
 /// Bytes of the repetition and definition levels of one value of a nested column.
 const LEVEL_BYTES: u64 = 4;
 /// Largest Julian day for which an INT96 timestamp with a valid time of day fits in a 64-bit count of microseconds.
@@ -49,6 +53,17 @@ impl AsRef<[u8]> for ChargedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
+}
+
+/// Returns a source that holds the bytes of `chunk` in memory, if the chunk is small and in a local file.
+fn small_chunk(source: &Source, chunk: &ColumnChunkMetaData, charges: &PageCharges) -> Option<SharedSource> {
+    let (Source::File { len, .. }, (start, size @ ..=SMALL_CHUNK_BYTES_MAX)) = (source, chunk.byte_range()) else {
+        return None;
+    };
+    let budget = Some(charges.memory.budget()).filter(|budget| budget.used() < budget.max() / SMALL_CHUNKS_PART)?;
+    let charge = Arc::new(budget.charge(size).ok()?);
+    let bytes = Bytes::from_owner(ChargedBytes { bytes: source.read(start, size as usize).ok()?, _charge: charge });
+    Some(SharedSource(Arc::new(Source::Parts { parts: vec![(start, bytes)], len: *len })))
 }
 
 /// Returns the bytes per decoded value of a column.
@@ -100,7 +115,8 @@ impl CheckedPages {
     ) -> Result<Self> {
         let chunk = group.columns().get(column).ok_or_else(|| general("there is no such column"))?;
         let descriptor = chunk.column_descr();
-        let (ahead, ahead_charge) = walk(source, chunk, &charges)?;
+        let source = small_chunk(&source.0, chunk, &charges).unwrap_or_else(|| source.clone());
+        let (ahead, ahead_charge) = walk(&source, chunk, &charges)?;
         let rows = usize::try_from(group.num_rows()).map_err(|error| general(error.to_string()))?;
         // Compute page locations only for a flat column. In a nested column, the page headers do not show which rows a
         // page holds; only the levels do.
@@ -111,7 +127,7 @@ impl CheckedPages {
         let value_bytes = value_bytes(descriptor);
         Ok(Self {
             inner,
-            source: source.clone(),
+            source,
             codec: chunk.compression(),
             physical_type: descriptor.physical_type(),
             is_shared,

@@ -18,7 +18,7 @@ pub enum Source {
     /// An open file.
     File {
         /// The file.
-        file: File,
+        file: Arc<File>,
         /// The file's length when it was opened.
         len: u64,
     },
@@ -40,7 +40,7 @@ impl Source {
     /// If the file's length cannot be read.
     pub fn file(file: File) -> io::Result<Self> {
         let len = file.metadata()?.len();
-        Ok(Self::File { file, len })
+        Ok(Self::File { file: Arc::new(file), len })
     }
 
     /// Creates a source from a whole file in memory.

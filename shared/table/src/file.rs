@@ -2,6 +2,7 @@
 
 use super::infer::csv_headers;
 use super::{BOM, GrowingFile, HEADER_BYTES_MAX, TableError};
+use quipu_columnar::Source;
 use quipu_spec::job::{FileVersion, TableFormat, TableSchema};
 use std::fs::File;
 use std::io;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct TableFile {
     path: String,
-    file: File,
+    file: Arc<File>,
     version: FileVersion,
     growing: Option<Arc<GrowingFile>>,
 }
@@ -25,10 +26,18 @@ impl TableFile {
     /// # Errors
     /// The file's version differs from `version`.
     pub fn new(path: String, file: File, version: Option<FileVersion>) -> Result<Self, TableError> {
-        let version = version.map_or_else(|| version_of(&file), Ok)?;
-        let opened = Self { growing: GrowingFile::find(&file)?, path, file, version };
-        opened.check()?;
-        Ok(opened)
+        let (current, growing) = (version_of(&file)?, GrowingFile::find(&file)?);
+        let version = version.unwrap_or(current);
+        if version != current && growing.is_none() {
+            return Err(TableError::Changed);
+        }
+        Ok(Self { path, file: Arc::new(file), version, growing })
+    }
+
+    /// Returns the bytes that the file has so far. The caller must call [`Self::check`] after reading them.
+    pub(crate) fn source(&self) -> io::Result<Source> {
+        let len = if self.growing.is_some() { self.file.metadata()?.len() } else { self.version.bytes };
+        Ok(Source::File { file: Arc::clone(&self.file), len })
     }
 
     /// Returns the file's name for messages.

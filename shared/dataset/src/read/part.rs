@@ -10,6 +10,7 @@ use super::sheet::{SheetFacts, sheet_to_csv};
 use crate::cancel::Cancel;
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
+use parking_lot::Mutex;
 use quipu_calc::table::columnar::{Source, is_arrow_stream};
 use quipu_calc::table::dataset::PartOpener;
 use quipu_calc::table::{
@@ -19,6 +20,7 @@ use quipu_calc::table::{
 use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::{PartLocation, TablePart};
 use quipu_spec::job::TableFormat;
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -91,6 +93,8 @@ pub(super) struct PartReader<'a> {
     pub(super) copied: Arc<AtomicU64>,
     /// The type inference rules: index 0 for text files, and index 1 for spreadsheets.
     rules: [Arc<InferRules>; 2],
+    /// The canonical paths of the directories of the files so far.
+    dirs: Mutex<HashMap<PathBuf, PathBuf>>,
 }
 
 fn object_error(error: &io::Error) -> Option<&ObjectError> {
@@ -119,13 +123,26 @@ fn location_of(path: &Path) -> Option<PartLocation> {
     Some(PartLocation::Shared { path: path.to_str()?.to_owned(), version: None })
 }
 
-/// The first bytes of a file, a reader of the rest, and its location if workers can read it in place.
-type Begun = (Vec<u8>, Box<dyn Read + Send>, Option<PartLocation>);
+/// The first bytes of a file, a reader of the rest, and its location and length if workers can read it in place.
+type Begun = (Vec<u8>, Box<dyn Read + Send>, Option<(PartLocation, u64)>);
 
 impl<'a> PartReader<'a> {
     pub(super) fn new(options: &'a ReadOptions, storage: SharedStorage, cancel: &'a Cancel) -> Self {
         let rules = [false, true].map(|is_sheet| Arc::new(options.infer_rules(is_sheet)));
-        Self { options, storage, cancel, copied: Arc::default(), rules }
+        Self { options, storage, cancel, copied: Arc::default(), rules, dirs: Mutex::default() }
+    }
+
+    /// Like [`fs::canonicalize`], but resolves each directory once, because that takes a system call for each level.
+    fn canonical(&self, path: &Path) -> io::Result<PathBuf> {
+        let parts = path.parent().zip(path.file_name());
+        let Some((dir, name)) = parts.filter(|(dir, _)| !dir.as_os_str().is_empty() && !path.is_symlink()) else {
+            return fs::canonicalize(path);
+        };
+        if let Some(known) = self.dirs.lock().get(dir) {
+            return Ok(known.join(name));
+        }
+        let canonical = fs::canonicalize(dir)?;
+        Ok(self.dirs.lock().entry(dir.to_owned()).or_insert(canonical).join(name))
     }
 
     fn begin(&self, origin: &FileOrigin) -> io::Result<Begun> {
@@ -133,8 +150,9 @@ impl<'a> PartReader<'a> {
             FileOrigin::Stdin => (Box::new(io::stdin()), None),
             FileOrigin::Path(path) => {
                 let file = self.storage.folders.open(None, path)?;
-                let whole = || if self.options.shared { shared_path(path) } else { fs::canonicalize(path) };
-                let location = if file.metadata()?.is_file() { location_of(&whole()?) } else { None };
+                let whole = || if self.options.shared { shared_path(path) } else { self.canonical(path) };
+                let facts = file.metadata()?;
+                let location = if facts.is_file() { location_of(&whole()?).zip(Some(facts.len())) } else { None };
                 (Box::new(file), location)
             }
             FileOrigin::Object(object) => {
@@ -146,7 +164,7 @@ impl<'a> PartReader<'a> {
                     match head_of(&mut rest) {
                         Ok(head) => {
                             let rest = Box::new(BufReader::with_capacity(COPIED_AT_ONCE, rest));
-                            return Ok((head, rest, Some(PartLocation::Object(object.clone()))));
+                            return Ok((head, rest, Some((PartLocation::Object(object.clone()), object.bytes))));
                         }
                         Err(error) if matches!(object_error(&error), Some(ObjectError::NoRanges)) => {}
                         Err(error) => return Err(error),
@@ -192,13 +210,7 @@ impl<'a> PartReader<'a> {
         let (extension, data) = (extension_of(&name), |error| DatasetError::convert(&file.name, error));
         let format =
             |head: &[u8]| if is_workbook { Ok(TableFormat::Csv) } else { self.format(&file.name, &extension, head) };
-        let bytes = match &location {
-            Some(PartLocation::Shared { path, .. }) => {
-                self.storage.folders.metadata(path.as_ref()).map_err(read)?.len()
-            }
-            Some(PartLocation::Object(object)) => object.bytes,
-            _ => 0,
-        };
+        let bytes = location.as_ref().map_or(0, |(_, bytes)| *bytes);
         let facts = FileFacts {
             format: &|head| format(head).ok(),
             delimiter: if is_workbook { Some(b',') } else { self.options.delimiter },
@@ -222,7 +234,7 @@ impl<'a> PartReader<'a> {
                 background: None,
             })
         };
-        if let Some(location) = location
+        if let Some((location, _)) = location
             && !is_workbook
             && let Some(arrangement) = self.options.dialect.in_place(&head, &facts).map_err(data)?
         {

@@ -87,10 +87,10 @@ impl PartBytes {
     /// Returns the part's bytes. The caller must call [`Self::check`] after reading them.
     ///
     /// # Errors
-    /// The process has too many open files.
+    /// The file's length can't be read.
     pub fn source(&self) -> Result<Source, TableError> {
         Ok(match self {
-            Self::File(file) => Source::file(file.file().try_clone()?)?,
+            Self::File(file) => file.source()?,
             Self::Ranges(ranges) => Source::Ranges(Arc::clone(ranges)),
         })
     }
