@@ -96,8 +96,8 @@ impl<T: WindowValue> RunningKernel<T> {
     /// Replaces each of `values` by the aggregate of the window that ends with it. `groups` holds each row's group, and
     /// `count` is the total number of groups.
     pub(super) fn run(&mut self, call: &WindowCall, values: &mut [Folded<T>], groups: &[u32], count: usize) {
-        use WindowFunction::{Lag, Lead};
-        let (Self { prefixes, windows, capacity }, WindowCall { function, rows, .. }) = (self, call);
+        use WindowFunction::{Lag, Lead, Mean, Sum};
+        let (Self { prefixes, windows, capacity }, WindowCall { function, rows, .. }) = (&mut *self, call);
         let (function, rows) = (*function, *rows);
         prefixes.resize_with(count, Folded::default);
         let prefixes = &mut prefixes[..];
@@ -117,21 +117,39 @@ impl<T: WindowValue> RunningKernel<T> {
             (_, usize::MAX) => all.for_each(|(value, group)| accumulate(function, &mut prefixes[group], value)),
             _ => {
                 windows.resize_with(count, GroupWindow::default);
-                for (value, group) in all {
-                    let (prefix, window) = (&mut prefixes[group], &mut windows[group]);
-                    *prefix = combine(function, prefix, value);
-                    window.rotate(value, rows, capacity);
-                    let GroupWindow { ring, position } = window;
-                    *value = if *position > 0 {
-                        ring.get(*position).map_or_else(|| prefix.clone(), |suffix| combine(function, suffix, prefix))
-                    } else {
-                        for later in (2..rows).rev() {
-                            ring[later - 1] = combine(function, &ring[later - 1], &ring[later]);
-                        }
-                        std::mem::take(prefix)
-                    };
+                // The constant gives sums a loop of their own.
+                if matches!(function, Sum | Mean) {
+                    self.slide(Sum, rows, values, groups);
+                } else {
+                    self.slide(function, rows, values, groups);
                 }
             }
+        }
+    }
+
+    /// Like [`Self::run`], for an aggregate of the last `rows` values.
+    #[inline(always)]
+    fn slide(&mut self, function: WindowFunction, rows: usize, mut values: &mut [Folded<T>], groups: &[u32]) {
+        for run in groups.chunk_by(u32::eq) {
+            let (prefix, window) = (&mut self.prefixes[run[0] as usize], &mut self.windows[run[0] as usize]);
+            // Aggregates are carried in local variables, which stay in registers.
+            let mut head = std::mem::take(prefix);
+            for value in values.split_off_mut(..run.len()).unwrap_or_default() {
+                head = combine(function, &head, value);
+                window.rotate(value, rows, &mut self.capacity);
+                let GroupWindow { ring, position } = window;
+                *value = if *position > 0 {
+                    ring.get(*position).map_or_else(|| head.clone(), |suffix| combine(function, suffix, &head))
+                } else {
+                    let mut tail = Folded::default();
+                    for entry in ring[1..].iter_mut().rev() {
+                        tail = combine(function, entry, &tail);
+                        entry.clone_from(&tail);
+                    }
+                    std::mem::take(&mut head)
+                };
+            }
+            *prefix = head;
         }
     }
 }

@@ -12,13 +12,13 @@ use arrow_array::{
     Array, ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray,
     TimestampMicrosecondArray,
 };
-use arrow_buffer::{BooleanBuffer, NullBuffer};
+use arrow_buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
 use arrow_select::filter::FilterBuilder;
 use quipu_columnar::output_types;
 use quipu_kernel::calendar::{date_text, timestamp_text};
 use quipu_kernel::decimal::with_places;
-use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
+use quipu_spec::block::{Block, Column, Decimals, RowState, Texts, Values};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{ColumnType, TableSchema};
 use std::sync::Arc;
@@ -431,6 +431,39 @@ pub fn decimal_array(values: &Decimals, nulls: Option<NullBuffer>, places: u8) -
     Ok(Arc::new(array.with_precision_and_scale(DIGITS_MAX, places as i8)?))
 }
 
+/// Builds an Arrow array of strings, in which nulls have no bytes.
+fn text_array(texts: &Texts, nulls: Option<NullBuffer>) -> Result<StringArray, ArrowError> {
+    /// Strings up to this length are copied with the bytes after them, so that no branch depends on their length.
+    const SHORT: usize = 16;
+    let (buffer, mut spans) = match texts {
+        Texts::Plain(list) => (list.parts().0, list.parts().1.to_vec()),
+        Texts::Coded { dictionary, codes } => {
+            let (buffer, spans) = dictionary.parts();
+            (buffer, codes.iter().map(|code| spans[*code as usize]).collect())
+        }
+    };
+    let nulls = nulls.filter(|nulls| nulls.null_count() > 0);
+    if let Some(valid) = &nulls {
+        (!valid.inner()).set_indices().for_each(|row| spans[row] = (0, 0));
+    }
+    let len: usize = spans.iter().map(|(start, end)| end - start).sum();
+    i32::try_from(len).map_err(|_| ArrowError::OffsetOverflowError(len))?;
+    // In a small dictionary, many strings are too near to the end for a longer copy.
+    let padded = (buffer.len() < spans.len()).then(|| [buffer.as_bytes(), &[0; SHORT]].concat());
+    let source = padded.as_deref().unwrap_or(buffer.as_bytes());
+    let (mut bytes, mut offsets, mut at) = (vec![0; len + SHORT], vec![0; spans.len() + 1], 0);
+    for ((start, end), offset) in spans.into_iter().zip(&mut offsets[1..]) {
+        match (source[start..].first_chunk::<SHORT>(), bytes[at..].first_chunk_mut()) {
+            (Some(from), Some(to)) if end - start <= SHORT => *to = *from,
+            _ => bytes[at..][..end - start].copy_from_slice(&source[start..end]),
+        }
+        at += end - start;
+        *offset = at as i32;
+    }
+    bytes.truncate(len);
+    StringArray::try_new(OffsetBuffer::new(offsets.into()), bytes.into(), nulls)
+}
+
 /// Converts a column to an array of type `ty`.
 fn array_of(column: &Column, nulls: Option<NullBuffer>, ty: &DataType) -> Result<ArrayRef, ArrowError> {
     Ok(match column {
@@ -439,11 +472,7 @@ fn array_of(column: &Column, nulls: Option<NullBuffer>, ty: &DataType) -> Result
         Column::Boolean(values) => Arc::new(BooleanArray::new(values.as_slice().into(), nulls)),
         Column::Date(values) => date_array(values, nulls),
         Column::Timestamp(values) => timestamp_array(values.clone(), nulls),
-        Column::String(values) => {
-            let valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
-            let texts = values.iter().enumerate().map(|(row, text)| valid(row).then_some(text));
-            Arc::new(texts.collect::<StringArray>())
-        }
+        Column::String(values) => Arc::new(text_array(values, nulls)?),
         Column::Mixed(values) => {
             let valid = |row: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
             let texts = values

@@ -145,8 +145,12 @@ fn bytes<T: ByteArrayType>(
     present: Option<&NullBuffer>,
     nulls: Option<NullBuffer>,
 ) -> Result<ArrayRef> {
-    // An array without nulls needs no copy, because the IPC writer itself truncates the value buffer of a sliced array.
-    if present.is_none() && array.nulls().is_none() {
+    // An array whose nulls have no bytes needs no copy, because the IPC writer itself truncates the value buffer of a
+    // sliced array.
+    let has_same_bitmap =
+        array.nulls().map(|own| (own.offset(), own.validity())) == nulls.as_ref().map(|new| (0, new.validity()));
+    let is_empty = |row: usize| array.value_length(row).as_usize() == 0;
+    if has_same_bitmap && present.is_none_or(|present| (!present.inner()).set_indices().all(is_empty)) {
         return Ok(Arc::new(array.clone()));
     }
     let (offsets, spans) = spans(array.value_offsets(), present);
