@@ -171,7 +171,8 @@ fn csv_columns(result: &[u8]) -> Vec<TextColumn> {
 
 fn json_columns(result: &[u8]) -> Vec<TextColumn> {
     let mut columns: Vec<TextColumn> = Vec::new();
-    for row in serde_json::Deserializer::from_slice(result).into_iter::<Map<String, Value>>().map_while(Result::ok) {
+    let result = quipu_calc::table::standard_json(result);
+    for row in serde_json::Deserializer::from_slice(&result).into_iter::<Map<String, Value>>().map_while(Result::ok) {
         if columns.is_empty() {
             columns = row.keys().take(COLUMNS_MAX).map(|name| TextColumn::named(name)).collect();
         }

@@ -13,6 +13,7 @@ pub(crate) use together::unite_spellings;
 
 use super::cell::{MomentKind, trim};
 use super::fields::walk;
+use super::json_record::each_member;
 use super::{
     BOM, COLUMNS_MAX, CsvCursor, Field, HEADER_BYTES_MAX, INFER_BYTES_MAX, INFER_ROWS_MAX, JsonCursor, KeySink,
     NOTES_MAX, RecordIndexer, TableError, TableWarning, check_delimiter, names, scan_object, shorten,
@@ -286,6 +287,24 @@ fn find_twins(bytes: &[u8], delimiter: u8, rows: u64, seen: &mut [Evidence]) {
     }
 }
 
+/// Like [`find_twins`] for JSON lines, in which only strings can be twins.
+fn find_json_twins(bytes: &[u8], rows: u64, keys: &mut Keys<'_>) {
+    if !keys.seen.iter().any(Evidence::may_have_twins) {
+        return;
+    }
+    let (mut cursor, mut firsts) = (JsonCursor::new(bytes), HashMap::new());
+    for record in (0..rows).map_while(|_| cursor.next_record()) {
+        each_member(&bytes[record], &mut |key, json| {
+            let (Some(&index), [b'"', text @ .., b'"']) = (keys.by_name.get(key), json.as_bytes()) else { return };
+            let (seen, value) = (&mut keys.seen[index], trim(text));
+            if seen.may_have_twins() && seen.twins.is_none() && !value.is_empty() && firsts.len() < TWIN_VALUES_MAX {
+                let first = *firsts.entry((index, value)).or_insert(text);
+                seen.twins = (first != text).then(|| format!("{} and {}", shorten(first), shorten(text)).into());
+            }
+        });
+    }
+}
+
 /// Returns the names of a CSV table's columns, given its first bytes without a byte order mark.
 pub(super) fn csv_headers(bytes: &[u8], delimiter: u8) -> Result<Vec<String>, TableError> {
     check_delimiter(delimiter)?;
@@ -405,6 +424,7 @@ fn infer_json(bytes: &[u8], complete: bool, rules: Arc<InferRules>) -> Result<In
     } else if rows == 0 {
         return Err(TableError::NoRecords);
     }
+    find_json_twins(bytes, rows, &mut keys);
     let is_whole = complete && rows < INFER_ROWS_MAX;
     Ok(finish((TableFormat::Ndjson, b','), keys.headers, keys.seen, (rows, is_whole), notes, rules))
 }

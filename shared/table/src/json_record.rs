@@ -2,6 +2,7 @@
 
 use serde::de::{DeserializeSeed, Deserializer as _, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
+use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
 
@@ -120,6 +121,28 @@ impl<'a> MaskedJson<'a> {
         let original = self.original.get(start..).and_then(|rest| rest.get(..value.len()));
         original.and_then(|original| str::from_utf8(original).ok()).unwrap_or("null")
     }
+}
+
+/// Replaces each bare `NaN`, `Infinity` and `-Infinity`, which standard JSON lacks, by the string that stands for the same
+/// float in computed columns. Rows that are copied from JSON input may have them.
+pub fn standard_json(json: &[u8]) -> Cow<'_, [u8]> {
+    let has_word =
+        memchr::memchr2_iter(b'N', b'I', json).any(|at| matches!(json.get(at..at + 3), Some(b"NaN" | b"Inf")));
+    let Some(masked) = has_word.then(|| MaskedJson::new(json)).flatten() else { return Cow::Borrowed(json) };
+    let mut out = Vec::with_capacity(json.len());
+    for (at, byte) in json.iter().enumerate() {
+        if masked.bytes[at] == *byte {
+            out.push(*byte);
+        } else if masked.bytes[at..].starts_with(b"0.") {
+            let sign = out.pop_if(|sign| *sign == b'-');
+            out.extend_from_slice(match (byte, sign) {
+                (b'N', _) => b"\"NaN\"",
+                (_, None) => b"\"inf\"",
+                (_, Some(_)) => b"\"-inf\"",
+            });
+        }
+    }
+    Cow::Owned(out)
 }
 
 fn scan_strictly<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), InvalidObject> {

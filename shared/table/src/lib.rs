@@ -54,6 +54,7 @@ pub use totals::totals_warning;
 pub use types::{apply_types, check_name, check_output_name, check_schema, column_of, similar_column};
 
 pub(crate) use fields::NestedNames;
+pub use json_record::standard_json;
 pub(crate) use json_record::{JsonCursor, KeySink, scan_object};
 pub(crate) use quipu_table_base::csv_record::{self, CsvCursor, Field};
 pub(crate) use quipu_table_base::{COLUMNS_MAX, HEADER_BYTES_MAX, STRING_CELL_BYTES_MAX, names, scan, shorten};

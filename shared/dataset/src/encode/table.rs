@@ -3,6 +3,7 @@
 use super::fields::{Fields, text};
 use super::terminal::sanitise;
 use super::{ByLine, Encoder, LineEncoder};
+use quipu_calc::table::standard_json;
 use std::io::{self, Write};
 use unicode_width::UnicodeWidthStr;
 
@@ -96,7 +97,7 @@ struct RowTable {
 
 impl LineEncoder for RowTable {
     fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        let row: Fields = serde_json::from_slice(line)?;
+        let row: Fields = serde_json::from_slice(&standard_json(line))?;
         if self.table.is_none() {
             self.columns = row.0.iter().map(|(name, _)| name.clone()).collect();
         }

@@ -3,8 +3,8 @@
 use crate::encode_error::EncodeError;
 use bytes::Bytes;
 use quipu_calc::render::{IpcJoiner, ParquetJoiner};
-use quipu_calc::table::TableError;
 use quipu_calc::table::columnar::Codec;
+use quipu_calc::table::{TableError, standard_json};
 use std::io::{self, Write};
 
 /// Encodes the results of a job, which arrive in chunks of any size.
@@ -179,7 +179,7 @@ impl LineEncoder for JsonArray {
     fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()> {
         out.write_all(if self.rows == 0 { b"[\n" } else { b",\n" })?;
         self.rows += 1;
-        out.write_all(line)
+        out.write_all(&standard_json(line))
     }
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(if self.rows == 0 { b"[]\n" } else { b"\n]\n" })

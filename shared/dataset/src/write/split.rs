@@ -13,6 +13,7 @@ use percent_encoding::percent_encode_byte;
 use quipu_calc::render::record::csv_line;
 use quipu_calc::render::{ParquetJoiner, write_plain};
 use quipu_calc::table::columnar::{Codec, default_type};
+use quipu_calc::table::standard_json;
 use quipu_spec::dataset::NO_VALUE;
 use quipu_spec::job::{RowFormat, Scalar};
 use serde_json::value::RawValue;
@@ -187,8 +188,9 @@ impl Splitter {
             let Some(line) = lines.next().transpose()? else { return Ok(false) };
             // Parse the line only to find its partition values. The line itself is copied unchanged, so it keeps its
             // partition fields.
+            let json = (!seen.is_empty()).then(|| standard_json(&line));
             let object: Option<BTreeMap<String, &RawValue>> =
-                (!seen.is_empty()).then(|| serde_json::from_slice(&line)).transpose()?;
+                json.as_deref().map(serde_json::from_slice).transpose()?;
             let values = self.partition_by.iter().zip(&mut seen).map(|(name, seen)| {
                 let value = object.as_ref().and_then(|object| object.get(name));
                 *seen |= value.is_some();

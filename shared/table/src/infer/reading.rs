@@ -335,8 +335,9 @@ impl Settled<'_> {
         if let Some(twins) = &seen.twins
             && !seen.is_numeric()
         {
+            let fix = if self.delimiter.is_some() || self.rules.is_sheet { "--trim" } else { "str::trim(..)" };
             reading.warning =
-                Some(format!("column {name:?} has {twins}, which differ only in blanks; --trim removes them"));
+                Some(format!("column {name:?} has {twins}, which differ only in blanks; {fix} removes them"));
         }
         reading.order_doubt = text_order_doubt(name, seen).or_else(|| seen.clock_times.order_doubt(name, filled));
         let has_null_option = self.delimiter.is_some() || self.rules.is_sheet;

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::cell::{parse_flag, trim};
 use crate::spelling;
-use crate::{CsvCursor, Field, KeySink, NestedNames, scan_object};
+use crate::{CsvCursor, Field, KeySink, NestedNames, scan_object, standard_json};
 use quipu_spec::block::{Block, Values};
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSchema};
@@ -268,7 +268,7 @@ impl MapRenderer {
             Some(Code::BadRecord) => None,
             Some(Code::NameTaken) => {
                 // The object already has the result's key, so remove that member before appending the new value.
-                let mut object: Map<String, Value> = serde_json::from_slice(record).unwrap_or_default();
+                let mut object: Map<String, Value> = serde_json::from_slice(&standard_json(record)).unwrap_or_default();
                 for name in self.layout.names() {
                     object.shift_remove(name);
                 }
