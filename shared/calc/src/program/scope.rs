@@ -275,16 +275,29 @@ impl<'a> Scopes<'a> {
         if let Some(total) = reads.totals.iter().find(|total| !is_share(total)) {
             return Some(format!(
                 "{total:.80} within an aggregate covers all rows, not each group; write over({total:.80}, {keys:.80}), \
-                 or name it with --let if all rows are meant"
+                 or {} if all rows are meant",
+                self.advice_to_name(total)
             ));
         }
         let window =
             reads.windows.iter().find(|window| window.keys.is_empty() && window.function != WindowFunction::Over)?;
         Some(format!(
             "{:.80} within an aggregate runs across the groups; give it the keys of --by, as in cumsum(X, {keys:.40}) or \
-             lag(X, 1, {keys:.40}), or name it with --let if all rows are meant",
-            window.text
+             lag(X, 1, {keys:.40}), or {} if all rows are meant",
+            window.text,
+            self.advice_to_name(&window.text)
         ))
+    }
+
+    /// Returns the advice to move `call` into a `--let`. In `--set 'x=x - mean(x)'` that alone is a cycle, because only
+    /// the formula that replaces a column reads its old values.
+    fn advice_to_name(&self, call: &str) -> String {
+        let has_call =
+            |name: &&str| self.named.get(*name).is_some_and(|(_, reads)| reads.iter().any(|own| own == call));
+        match quipu_table::words(call).find(has_call) {
+            Some(name) => format!("give the new {name:.40} another name and name the call with --let"),
+            None => "name it with --let".to_owned(),
+        }
     }
 
     /// Warns about `--sort day --set 'c=cumsum(qty)'`, where the window function sees the rows before they are sorted.
