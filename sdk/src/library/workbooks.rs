@@ -8,7 +8,7 @@ use quipu_api::service::ServiceError;
 use quipu_api::workbook::{WorkbookRequest, WorkbookTables};
 use quipu_calc::formula::{FunctionLibrary, add_needed};
 use quipu_calc::workbook::{BookPass, BookPlan, Workbook};
-use quipu_plan::{JobTables, TableOpener, WorkbookDir, stored_warnings, take_row_window};
+use quipu_plan::{JobTables, TableOpener, WorkbookDir, fit_empty_workbook_columns, stored_warnings, take_row_window};
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::JobId;
@@ -24,7 +24,14 @@ impl Cluster {
         let namespace = request.namespace.clone();
         let library = self.function_library(&namespace).await?;
         // Plan with the highest possible limits, because the cluster applies its own limits to each pass.
-        let (plan, tables) = request.plan(&FormulaLimits::CEILING, |book| add_functions(book, &library));
+        let (plan, tables) = request.plan_with(
+            &FormulaLimits::CEILING,
+            None,
+            |book| add_functions(book, &library),
+            |book, tables| {
+                fit_empty_workbook_columns(book, &mut tables.schemas, &tables.empty, &FormulaLimits::CEILING)
+            },
+        );
         self.run_passes(namespace, &plan, tables).await
     }
 
@@ -48,7 +55,7 @@ impl Cluster {
                 &limits,
                 Some(&include),
                 |book| add_functions(book, &library),
-                |book, tables| opened = dir.open_missing(opener, book, &mut tables.schemas),
+                |book, tables| opened = dir.open_missing(opener, book, tables),
             );
             Ok((plan, tables, opened))
         };

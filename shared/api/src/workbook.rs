@@ -2,7 +2,7 @@
 
 use crate::eval::Variables;
 use crate::job::JobView;
-use quipu_calc::table::{InferOptions, TableError, apply_types, delimiter_of, infer_bytes};
+use quipu_calc::table::{InferOptions, Inferred, TableError, apply_types, delimiter_of, infer_bytes};
 use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable, Workbook};
 use quipu_spec::access::Namespace;
 use quipu_spec::error::{Code, ServiceError};
@@ -70,10 +70,15 @@ pub enum WorkbookEvent {
     Error(ServiceError),
 }
 
+/// The indexes of the columns that have neither a sampled value nor a declared type, by the name of their lookup; `None`
+/// for the input.
+pub type EmptyColumns = BTreeMap<Option<String>, Vec<usize>>;
+
 /// The tables of a workbook: those that the cluster can already read, and inline texts that are still to be stored.
 #[derive(Debug, Default)]
 pub struct WorkbookTables {
     pub schemas: BookSchemas,
+    pub empty: EmptyColumns,
     pub input: Option<TableInput>,
     pub lookups: BTreeMap<String, LookupTable>,
     /// Inline tables, each with its lookup's name (`None` for the input) and its schema.
@@ -87,13 +92,15 @@ impl WorkbookTables {
     pub fn add_inline(&mut self, lookup: Option<&str>, table: &BookTable, text: String) -> Result<(), TableError> {
         let format = if text.trim_start().starts_with('{') { TableFormat::Ndjson } else { TableFormat::Csv };
         let options = InferOptions { format, delimiter: delimiter_of(text.as_bytes(), true, None) };
-        let mut schema = infer_bytes(text.as_bytes(), true, options)?.schema;
+        let Inferred { mut schema, mut empty, .. } = infer_bytes(text.as_bytes(), true, options)?;
         let mut table = table.clone();
         table
             .options
             .types
             .retain(|(name, _)| schema.columns.iter().any(|own| own.name == *name || own.variable == *name));
         apply_types(&mut schema, &table.types_text())?;
+        empty.retain(|index| !schema.columns[*index].is_declared);
+        self.empty.insert(lookup.map(str::to_owned), empty);
         self.schemas.insert(lookup, schema.clone());
         self.texts.push((lookup.map(str::to_owned), schema, text));
         Ok(())

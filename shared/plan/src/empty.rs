@@ -1,6 +1,7 @@
 //! Chooses types for empty columns: columns that have no value in the sampled rows, so that no type can be inferred.
 
 use crate::lookups::OpenLookups;
+use quipu_api::workbook::EmptyColumns;
 use quipu_calc::program::{CompileError, JobProgram};
 use quipu_calc::table::words;
 use quipu_calc::totals::{has_earlier_pass, with_placeholders};
@@ -8,6 +9,7 @@ use quipu_calc::workbook::{BookSchemas, Workbook};
 use quipu_dataset::words_of;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableColumn};
+use quipu_spec::lookup::LookupJoin;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
 
@@ -61,13 +63,7 @@ fn fit(spec: &mut JobSpec, columns: &[EmptyColumn], compile: &dyn Fn(&JobSpec) -
     let mut used = columns.to_vec();
     used.retain(|column| match (&column.0, column_mut(&mut other, column)) {
         (None, Some(own)) => is_word(&own.variable) || has_null_value(&own.variable),
-        (Some(name), Some(own)) => {
-            let join = &spec.lookups[name].join;
-            let mut keys = join.compared().map(|key| &key.column).chain(&join.to);
-            is_word(name)
-                || is_word(&format!("{name}.{}", own.variable))
-                || keys.any(|key| key.eq_ignore_ascii_case(&own.name) || *key == own.variable)
-        }
+        (Some(name), Some(own)) => is_looked_up(name, &spec.lookups[name].join, own, &is_word),
         (_, None) => false,
     });
     for column in columns.iter().filter(|(lookup, _)| lookup.is_none()) {
@@ -94,25 +90,49 @@ fn fit(spec: &mut JobSpec, columns: &[EmptyColumn], compile: &dyn Fn(&JobSpec) -
     is_found
 }
 
-/// Gives the `empty` columns of a workbook's input the types that its formulas need. Changes nothing if the workbook is
+/// Returns whether `column` of the lookup `name` is a key, or is read by formulas with these words.
+fn is_looked_up(name: &str, join: &LookupJoin, column: &TableColumn, is_word: &dyn Fn(&str) -> bool) -> bool {
+    let mut keys = join.compared().map(|key| &key.column).chain(&join.to);
+    is_word(name)
+        || is_word(&format!("{name}.{}", column.variable))
+        || keys.any(|key| key.eq_ignore_ascii_case(&column.name) || *key == column.variable)
+}
+
+/// Gives the `empty` columns of a workbook's tables the types that its formulas need. Changes nothing if the workbook is
 /// valid as it is, or with no types.
-pub fn fit_empty_workbook_columns(book: &Workbook, schemas: &mut BookSchemas, empty: &[usize], limits: &FormulaLimits) {
-    let Some(input) = &schemas.input else { return };
-    let is_read = |index: &&usize| {
-        book.formulas().flat_map(words).any(|word| word.eq_ignore_ascii_case(&input.columns[**index].variable))
+pub fn fit_empty_workbook_columns(
+    book: &Workbook,
+    schemas: &mut BookSchemas,
+    empty: &EmptyColumns,
+    limits: &FormulaLimits,
+) {
+    let book_words: HashSet<String> = book.formulas().flat_map(words).map(str::to_ascii_lowercase).collect();
+    let is_word = |name: &str| book_words.contains(&name.to_ascii_lowercase());
+    let name_if_used = |column: EmptyColumn| {
+        let own = book_column_mut(schemas, &column)?;
+        let name = match &column.0 {
+            None => is_word(&own.variable).then(|| own.variable.clone()),
+            Some(name) => {
+                let is_used = is_looked_up(name, &book.lookups.get(name)?.join, own, &is_word);
+                (is_used && own.ty == ColumnType::String).then(|| format!("{name}.{}", own.variable))
+            }
+        };
+        Some((column, name?))
     };
-    let used = Vec::from_iter(empty.iter().filter(is_read).copied());
+    let columns = empty.iter().flat_map(|(lookup, indexes)| indexes.iter().map(|index| (lookup.clone(), *index)));
+    let (used, names): (Vec<_>, Vec<_>) = columns.filter_map(name_if_used).unzip();
     let check = |schemas: &BookSchemas| {
         book.plan(schemas, &book.results(), limits).errors.first().map_or(Ok(()), |error| Err(error.to_string()))
     };
     if used.is_empty() || check(schemas).is_ok() {
         return;
     }
-    let names = Vec::from_iter(used.iter().map(|index| input.columns[*index].variable.clone()));
     let mut other = schemas.clone();
     let is_found = search(&names, WORKBOOK_ATTEMPTS_MAX, |types| {
-        if let Some(input) = &mut other.input {
-            used.iter().zip(types).for_each(|(index, ty)| input.columns[*index].ty = TYPES[*ty]);
+        for (column, ty) in used.iter().zip(types) {
+            if let Some(column) = book_column_mut(&mut other, column) {
+                column.ty = TYPES[*ty];
+            }
         }
         check(&other)
     });
@@ -166,4 +186,9 @@ fn column_mut<'s>(spec: &'s mut JobSpec, (lookup, index): &EmptyColumn) -> Optio
         (None, _) => return None,
     };
     schema.columns.get_mut(*index)
+}
+
+fn book_column_mut<'s>(schemas: &'s mut BookSchemas, (lookup, index): &EmptyColumn) -> Option<&'s mut TableColumn> {
+    let schema = if let Some(name) = lookup { schemas.lookups.get_mut(name) } else { schemas.input.as_mut() };
+    schema?.columns.get_mut(*index)
 }

@@ -4,6 +4,7 @@
 use crate::empty::fit_empty_columns;
 use crate::lookups::{OpenLookups, keep_text_keys};
 use crate::{OpenTable, PlanError, TableOpener};
+use quipu_api::workbook::EmptyColumns;
 use quipu_calc::formula::Conjuncts;
 use quipu_calc::totals::has_earlier_pass;
 use quipu_calc::windows::reads_row_number;
@@ -23,6 +24,12 @@ pub struct JobTables {
 }
 
 impl JobTables {
+    /// Returns the columns of the tables whose types cannot be inferred.
+    pub fn empty_columns(&self) -> EmptyColumns {
+        let lookups = self.lookups.iter().map(|(name, table)| (Some(name.clone()), table.empty.clone()));
+        self.table.iter().map(|table| (None, table.empty.clone())).chain(lookups).collect()
+    }
+
     /// Returns the versions of the datasets that the tables belong to.
     pub fn versions(&self) -> impl Iterator<Item = &DatasetVersion> {
         self.table.iter().chain(self.lookups.values()).flat_map(|table| table.versions())

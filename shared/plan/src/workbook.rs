@@ -40,31 +40,30 @@ pub fn open_shared_tables(book: &mut Workbook, tables: &mut WorkbookTables, acce
         cancel: Cancel::default(),
         observer: warnings.clone(),
     };
-    let mut empty = Vec::new();
     for (name, table) in book.tables() {
         let schemas = &tables.schemas;
         let is_given = name.as_ref().map_or(schemas.input.is_some(), |name| schemas.lookups.contains_key(name));
         let is_shared = |path: &String| path.starts_with('/') || (table.options.shared && is_url(path));
         if !is_given
             && table.paths.iter().any(is_shared)
-            && let Err(error) = open_table(&opener, book, name, &table, (tables, &mut empty))
+            && let Err(error) = open_table(&opener, book, name, &table, tables)
         {
             let error = ServiceError::from(error);
             book.refuse(&table.at, error.known_code().unwrap_or(Code::UnreadableTable), error.message);
         }
     }
-    fit_empty_workbook_columns(book, &mut tables.schemas, &empty, &opener.limits.formula);
+    fit_empty_workbook_columns(book, &mut tables.schemas, &tables.empty, &opener.limits.formula);
     tables.warnings = stored_warnings(&warnings.texts());
 }
 
 /// Opens the table of the lookup named `lookup`, or the workbook's input table if `lookup` is `None`, and adds it to
-/// `tables`. `empty` gets the input's columns that have no value in the sample.
+/// `tables`.
 fn open_table(
     opener: &TableOpener,
     book: &Workbook,
     lookup: Option<String>,
     table: &BookTable,
-    (tables, empty): (&mut WorkbookTables, &mut Vec<usize>),
+    tables: &mut WorkbookTables,
 ) -> Result<(), PlanError> {
     let files_max = opener.limits.table_files_max;
     if table.paths.len() > files_max {
@@ -83,8 +82,9 @@ fn open_table(
             opened.type_open_ends(&book.lookups[name].join);
             tables.lookups.insert(name.clone(), opener.describe_lookup(&opened)?);
         }
-        None => (tables.input, *empty) = (Some(opened.input()), opened.empty.clone()),
+        None => tables.input = Some(opened.input()),
     }
     tables.schemas.insert(lookup.as_deref(), opened.schema.clone());
+    tables.empty.insert(lookup, opened.empty.clone());
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Opens the files of a workbook within its directory, for the command line and the library.
 
 use crate::{JobTables, OpenTable, PlanError, TableOpener, fit_empty_workbook_columns, workbook_table_use};
-use quipu_calc::workbook::{BookSchemas, BookTable, Workbook};
+use quipu_api::workbook::WorkbookTables;
+use quipu_calc::workbook::{BookTable, Workbook};
 use quipu_dataset::TableUse;
 use quipu_spec::error::{Code, ServiceError};
 use quipu_spec::evaluation::FormulaLimits;
@@ -77,9 +78,10 @@ impl WorkbookDir {
         Ok(opened)
     }
 
-    /// Opens the workbook's tables that are not yet in `schemas`, and adds their schemas. If a table cannot be opened,
+    /// Opens the workbook's tables that are not yet in `known`, and adds their schemas. If a table cannot be opened,
     /// the error is recorded in `book`.
-    pub fn open_missing(&self, opener: &TableOpener, book: &mut Workbook, schemas: &mut BookSchemas) -> JobTables {
+    pub fn open_missing(&self, opener: &TableOpener, book: &mut Workbook, known: &mut WorkbookTables) -> JobTables {
+        let WorkbookTables { schemas, empty, .. } = known;
         let (mut tables, usage) = (JobTables::default(), workbook_table_use(book, &[], &opener.limits.formula));
         for (name, table) in book.tables() {
             let is_given = name.as_ref().map_or(schemas.input.is_some(), |name| schemas.lookups.contains_key(name));
@@ -102,9 +104,8 @@ impl WorkbookDir {
                 }
             }
         }
-        if let Some(input) = &tables.table {
-            fit_empty_workbook_columns(book, schemas, &input.empty, &opener.limits.formula);
-        }
+        empty.extend(tables.empty_columns());
+        fit_empty_workbook_columns(book, schemas, empty, &opener.limits.formula);
         tables
     }
 }

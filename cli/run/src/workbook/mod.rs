@@ -79,9 +79,8 @@ impl OpenBook {
                 }
             }
         }
-        if let Some(input) = &self.tables.table {
-            fit_empty_workbook_columns(&self.book, &mut self.schemas, &input.empty, &session.formula_limits);
-        }
+        let empty = self.tables.empty_columns();
+        fit_empty_workbook_columns(&self.book, &mut self.schemas, &empty, &session.formula_limits);
         Ok(())
     }
 

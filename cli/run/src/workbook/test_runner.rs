@@ -9,6 +9,7 @@ use quipu_api::workbook::WorkbookTables;
 use quipu_calc::calendar::timestamp_text;
 use quipu_calc::formula::become_type;
 use quipu_calc::workbook::{BookPass, BookTest, Workbook};
+use quipu_plan::fit_empty_workbook_columns;
 use quipu_spec::access::Namespace;
 use quipu_spec::error::Code;
 use quipu_spec::ids::JobId;
@@ -58,12 +59,14 @@ async fn run_one(open: &OpenBook, test: &BookTest, jobs: &mut BookJobs<'_>) -> R
         }
         let file = open.open_table(session, &table, &[]).await?;
         tables.schemas.insert(name.as_deref(), file.schema.clone());
+        tables.empty.insert(name.clone(), file.empty.clone());
         tables.lookups.insert(
             name.unwrap_or_default(),
             session.signals.interruptible(session.planner.provide_lookup(&file)).await?,
         );
         files.push(file);
     }
+    fit_empty_workbook_columns(&book, &mut tables.schemas, &tables.empty, &session.formula_limits);
     let wanted: Vec<String> = test.expected.keys().cloned().collect();
     let plan = book.plan(&tables.schemas, &wanted, &session.formula_limits);
     let run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
@@ -119,7 +122,8 @@ impl PassRunner for ResultChecker<'_, '_> {
 /// Compares the `expected` CSV with the `found` NDJSON rows, in the columns that the CSV has. Returns a message for
 /// each cell that differs.
 fn differences(expected: &str, found: &[u8], tolerance: f64) -> anyhow::Result<Vec<String>> {
-    let found: Vec<Value> = serde_json::Deserializer::from_slice(found).into_iter().collect::<Result<_, _>>()?;
+    let found = quipu_calc::table::standard_json(found);
+    let found: Vec<Value> = serde_json::Deserializer::from_slice(&found).into_iter().collect::<Result<_, _>>()?;
     let mut reader = csv::ReaderBuilder::new().trim(csv::Trim::All).from_reader(expected.trim().as_bytes());
     let names = reader.headers()?.clone();
     let expected: Vec<csv::StringRecord> = reader.records().collect::<Result<_, _>>()?;

@@ -80,7 +80,9 @@ impl BookPass {
         }
         for (name, lookup) in &mut spec.lookups {
             if let Some(table) = tables.get(name) {
-                lookup.table = table.clone();
+                // A lookup keeps the schema with which it was planned, in which empty columns have their types.
+                let schema = if name.starts_with(PASS_PREFIX) { &table.schema } else { &lookup.table.schema };
+                lookup.table = LookupTable { schema: schema.clone(), ..table.clone() };
             }
         }
         spec
