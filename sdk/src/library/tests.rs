@@ -4,11 +4,11 @@ use crate::{Cluster, Error, WorkbookRequest};
 use quipu_api::driver::{self, EvalRunner, PassRunner, SYNCHRONOUS_FORMULAS_MAX, WorkbookRun};
 use quipu_api::eval::Outcome;
 use quipu_api::service::{Code, ServiceError};
-use quipu_calc::workbook::BookPass;
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobKind, JobSpec, Scalar, TableInput};
+use quipu_workbook::BookPass;
 use serde_json::json;
 use std::sync::Arc;
 

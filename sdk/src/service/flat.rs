@@ -17,12 +17,12 @@ use quipu_api::service::{
     ScheduleView, ServiceError, SubmitRequest, Upload, no_backup,
 };
 use quipu_api::workbook::{WorkbookRequest, WorkbookTables};
-use quipu_calc::workbook::BookPlan;
 use quipu_spec::access::{
     Caller, IssuedJoinToken, IssuedToken, JoinTokenView, Namespace, NewJoinToken, NewToken, TokenView,
 };
 use quipu_spec::ids::{JobId, NodeId, ScheduleId, TokenId};
 use quipu_spec::job::{FunctionSet, ScheduleSpec};
+use quipu_workbook::BookPlan;
 use std::sync::Arc;
 
 /// Implements the parts by calling a [`FlatService`].

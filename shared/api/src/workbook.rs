@@ -3,12 +3,12 @@
 use crate::eval::Variables;
 use crate::job::JobView;
 use quipu_calc::table::{InferOptions, TableError, apply_types, delimiter_of, infer_bytes};
-use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable, Workbook};
 use quipu_spec::access::Namespace;
 use quipu_spec::error::{Code, ServiceError};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{RowFormat, TableFormat, TableInput, TableSchema};
 use quipu_spec::lookup::LookupTable;
+use quipu_workbook::{BookPlan, BookSchemas, BookTable, Workbook};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;

@@ -10,7 +10,7 @@ pub struct RenameSyntaxError;
 
 /// Splits a group key `NAME=FORMULA` into its name and its formula, without trimming whitespace from either. The key
 /// has no name if its `=` is part of a comparison, of a chain of assignments, or of a comment.
-pub(crate) fn parse_key(text: &str) -> (Option<String>, String) {
+pub fn parse_key(text: &str) -> (Option<String>, String) {
     let split = match leading_quoted(text) {
         Some((name, length)) => {
             let rest = text[length..].trim_start().strip_prefix('=').filter(|rest| !rest.starts_with('='));

@@ -4,7 +4,7 @@
 //! docs/LIBRARY.md has examples. The modules are for the other crates of Quipu.
 //!
 //! This crate re-exports [`formula`], [`engine`], [`table`] and [`reduce`], and combines them into a [`program`]: a job
-//! that is compiled once and run shard by shard. It also has [`lookup`]s and [`workbook`]s.
+//! that is compiled once and run shard by shard. It also has [`lookup`]s.
 //!
 //! Scheduling, sockets, actors, async code and configuration files do not belong here. Everything is synchronous, and
 //! the only use of time is checking a deadline.
@@ -17,14 +17,13 @@ pub mod estimates;
 mod expression;
 pub mod lookup;
 pub mod lower;
-mod names;
+pub mod names;
 pub mod ordering;
 pub mod program;
 pub mod render;
 pub mod result_list;
 mod row_number;
 pub mod run_ids;
-pub mod workbook;
 
 pub use expression::{
     Column, ColumnError, ColumnEvaluator, ColumnRef, ColumnResult, CompileErrors, Compiler, Expression, Reducer,

@@ -32,7 +32,7 @@ pub(crate) fn name_table(spec: &JobSpec) -> NameTable {
 }
 
 /// Adds the columns of `schema` to `table`. `prefix` is empty for the job's input, and `NAME.` for a lookup.
-pub(crate) fn add_columns(table: &mut NameTable, prefix: &str, schema: &TableSchema) {
+pub fn add_columns(table: &mut NameTable, prefix: &str, schema: &TableSchema) {
     let stored = arrow_schema(schema).ok().flatten();
     for (index, column) in schema.columns.iter().enumerate() {
         let field = stored.as_ref().and_then(|stored| stored.fields().get(index));

@@ -5,7 +5,7 @@ use quipu_kernel::syntax::{is_identifier, quoted, unquoted};
 use quipu_spec::job::{JobKind, JobSpec, SortKey};
 
 /// Removes the backticks from a key that is a single quoted name. Returns any other key unchanged.
-pub(crate) fn bare_key(key: &str) -> String {
+pub fn bare_key(key: &str) -> String {
     unquoted(key).unwrap_or_else(|| key.to_owned())
 }
 
@@ -31,13 +31,13 @@ pub fn is_computation(key: &str) -> bool {
 
 /// Returns the variable of the input column or named formula that a sort key refers to. The key may use the name from
 /// before or after `rename`.
-pub(crate) fn row_variable<'a>(spec: &'a JobSpec, key: &str) -> Option<&'a str> {
+pub fn row_variable<'a>(spec: &'a JobSpec, key: &str) -> Option<&'a str> {
     variable_named(spec, spec.old_name(&bare_key(key.trim())))
 }
 
 /// Returns the variable of the input column or named formula called `wanted`. If there is no exact match, ignores
 /// letter case, spaces and underscores, and returns the match only if it is unique.
-pub(crate) fn variable_named<'a>(spec: &'a JobSpec, wanted: &str) -> Option<&'a str> {
+pub fn variable_named<'a>(spec: &'a JobSpec, wanted: &str) -> Option<&'a str> {
     let columns = if let JobKind::Map { schema, .. } = &spec.kind { &schema.columns[..] } else { &[] };
     let names = || {
         let inputs = columns.iter().flat_map(|own| [(&*own.name, &*own.variable), (&*own.variable, &*own.variable)]);
@@ -61,7 +61,7 @@ pub(crate) fn generated(spec: &JobSpec) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the formula text that refers to `variable`: its name, in backticks if it is not an identifier.
-pub(crate) fn formula_of(variable: &str) -> String {
+pub fn formula_of(variable: &str) -> String {
     if is_identifier(variable) { variable.to_owned() } else { quoted(variable) }
 }
 

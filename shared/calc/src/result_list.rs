@@ -73,7 +73,7 @@ pub(crate) fn aggregate_of(call: &str) -> Option<Aggregate> {
 }
 
 /// Returns the outermost aggregates in a formula, and the variables that the formula reads outside those aggregates.
-pub(crate) fn aggregates_in(text: &str, is_result: impl Fn(&str) -> bool) -> (Vec<Aggregate>, Vec<String>) {
+pub fn aggregates_in(text: &str, is_result: impl Fn(&str) -> bool) -> (Vec<Aggregate>, Vec<String>) {
     let (mut aggregates, mut rest, mut end) = (Vec::new(), String::new(), 0);
     for call in call_sites(text, &FormulaLimits::CEILING) {
         if let Some(aggregate) = (call.range.start >= end).then(|| aggregate_of(&text[call.range.clone()])).flatten() {

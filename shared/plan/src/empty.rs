@@ -4,10 +4,10 @@ use crate::lookups::OpenLookups;
 use quipu_calc::program::{CompileError, JobProgram};
 use quipu_calc::table::words;
 use quipu_calc::totals::{has_earlier_pass, with_placeholders};
-use quipu_calc::workbook::{BookSchemas, Workbook};
 use quipu_dataset::words_of;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableColumn};
+use quipu_workbook::{BookSchemas, Workbook};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
 

@@ -5,12 +5,12 @@ use quipu_api::workbook::WorkbookTables;
 use quipu_calc::ordering::is_computation;
 use quipu_calc::syntax::unquoted;
 use quipu_calc::table::ColumnRole;
-use quipu_calc::workbook::{BookTable, Workbook};
 use quipu_dataset::{Cancel, TableUse};
 use quipu_node::objects::is_url;
 use quipu_spec::error::{Code, ServiceError};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::query::TableSource;
+use quipu_workbook::{BookTable, Workbook};
 use std::path::PathBuf;
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
 //! Opens the files of a workbook within its directory, for the command line and the library.
 
 use crate::{JobTables, OpenTable, PlanError, TableOpener, fit_empty_workbook_columns, workbook_table_use};
-use quipu_calc::workbook::{BookSchemas, BookTable, Workbook};
 use quipu_dataset::TableUse;
 use quipu_spec::error::{Code, ServiceError};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::query::TableSource;
+use quipu_workbook::{BookSchemas, BookTable, Workbook};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

@@ -9,13 +9,13 @@ pub use run::WorkbookCommand;
 use crate::failure::{Exit, Failure};
 use crate::{Context, Session};
 use quipu_calc::formula::FunctionLibrary;
-use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable, Workbook};
 use quipu_plan::{
     JobTables, OpenTable, TableOpener, fit_empty_workbook_columns, read_workbook_text, workbook_table_use,
 };
 use quipu_spec::error::Code;
 use quipu_spec::job::Scalar;
 use quipu_spec::query::TableSource;
+use quipu_workbook::{BookPlan, BookSchemas, BookTable, Workbook};
 use std::io;
 use std::path::{Path, PathBuf};
 

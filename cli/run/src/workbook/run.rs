@@ -10,11 +10,11 @@ use crate::{Context, DatasetOptions, OutputOptions, RejectOptions, Session, limi
 use quipu_api::driver::{PassRunner, WorkbookRun};
 use quipu_api::workbook::WorkbookTables;
 use quipu_calc::lookup::check_size;
-use quipu_calc::workbook::{BookPass, REDUCE, ROWS};
 use quipu_plan::{JobTables, take_row_window};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobSpec, QueueOptions, RowFormat, Scalar, TableInput};
+use quipu_workbook::{BookPass, REDUCE, ROWS};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;

@@ -8,11 +8,11 @@ use quipu_api::driver::{PassRunner, WorkbookRun};
 use quipu_api::workbook::WorkbookTables;
 use quipu_calc::calendar::timestamp_text;
 use quipu_calc::formula::become_type;
-use quipu_calc::workbook::{BookPass, BookTest, Workbook};
 use quipu_spec::access::Namespace;
 use quipu_spec::error::Code;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{ColumnType, JobSpec, Scalar, TableInput};
+use quipu_workbook::{BookPass, BookTest, Workbook};
 use serde_json::Value;
 
 pub(super) async fn run_all(open: &OpenBook, jobs: &mut BookJobs<'_>) -> Result<(), Failure> {

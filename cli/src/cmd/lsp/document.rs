@@ -6,9 +6,9 @@ use quipu_calc::formula::{
     CONSTANTS, Definitions, ErrorCode, FUNCTIONS, Formula, FormulaError, Symbols, defined_name, function_named,
     module_file, shown_definition,
 };
-use quipu_calc::workbook::{BookCell, BookError, BookPlan};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::ColumnType;
+use quipu_workbook::{BookCell, BookError, BookPlan};
 use reqwest::Url;
 use serde::Serialize;
 use serde_json::{Value, json};

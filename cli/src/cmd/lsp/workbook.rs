@@ -4,9 +4,9 @@
 use crate::cmd::workbook::WorkbookDir;
 use quipu_calc::table::columnar::Source;
 use quipu_calc::table::{InferOptions, delimiter_of, infer, infer_columnar};
-use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{TableFormat, TableSchema};
+use quipu_workbook::{BookPlan, BookSchemas, BookTable};
 use std::fs::File;
 use std::io::Read;
 

@@ -12,7 +12,6 @@ use quipu_calc::budget::Charge;
 use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::run_ids::{identity_of, identity_of_key, with_identity};
 use quipu_calc::totals::bound_total;
-use quipu_calc::workbook::value_of_earlier_pass;
 use quipu_master_store::command::{Command, NewJob};
 use quipu_master_store::index::Opener;
 use quipu_master_store::keys::{KeyOwner, scoped_key};
@@ -24,6 +23,7 @@ use quipu_node::files::SharedDirs;
 use quipu_spec::dataset::run_id;
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::{JobKind, JobSpec, ResultFormat};
+use quipu_workbook::value_of_earlier_pass;
 
 /// The number of copies of a function definition that a new job makes: in its spec, in the spec for workers, as JSON,
 /// and in the store's buffers.

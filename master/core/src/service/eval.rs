@@ -5,9 +5,9 @@ use async_trait::async_trait;
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Evaluated};
 use quipu_api::service::{EvalService, ServiceError};
 use quipu_api::workbook::{WorkbookRequest, WorkbookTables};
-use quipu_calc::workbook::BookPlan;
 use quipu_master_eval::Payer;
 use quipu_spec::access::Caller;
+use quipu_workbook::BookPlan;
 
 #[async_trait]
 impl EvalService for MasterService {

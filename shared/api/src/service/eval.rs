@@ -3,9 +3,9 @@
 use crate::eval::{CheckAnswer, CheckRequest, EvalRequest, Evaluated, Outcome};
 use crate::workbook::{WorkbookRequest, WorkbookTables};
 use async_trait::async_trait;
-use quipu_calc::workbook::BookPlan;
 use quipu_spec::access::Caller;
 use quipu_spec::error::ServiceError;
+use quipu_workbook::BookPlan;
 
 /// Evaluates and checks formulas and workbooks synchronously.
 #[async_trait]

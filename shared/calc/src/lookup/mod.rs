@@ -36,7 +36,7 @@ use std::sync::Arc;
 /// The maximum number of lookups per job, and of keys per lookup.
 pub const LOOKUPS_MAX: usize = 64;
 /// The name prefix of the key columns in the output of a workbook's pass.
-pub(crate) const GROUP_KEY: &str = "_key";
+pub const GROUP_KEY: &str = "_key";
 /// The configuration key that limits the size of a job's lookups.
 const LIMIT: &str = "limits.formula.lookup_bytes_max";
 
@@ -257,16 +257,17 @@ pub fn with_lookup_options(name: &str, message: &str) -> String {
 
 /// The columns that a join names, as indexes into the table.
 #[derive(Clone, Debug)]
-pub(crate) struct JoinColumns {
+pub struct JoinColumns {
     /// The key columns, in the order of [`LookupJoin::compared`].
     pub(crate) compared: Vec<usize>,
     to: Option<usize>,
     /// The columns that formulas may read.
-    pub(crate) values: Vec<usize>,
+    pub values: Vec<usize>,
 }
 
 impl JoinColumns {
-    pub(crate) fn new(schema: &TableSchema, join: &LookupJoin) -> Result<Self, CompileError> {
+    /// Finds the columns of `join` in `schema`, or fails if one is missing or has an unsuitable type.
+    pub fn new(schema: &TableSchema, join: &LookupJoin) -> Result<Self, CompileError> {
         check_schema(schema).map_err(refused)?;
         if join.keys.len() > LOOKUPS_MAX || join.columns.len() > schema.columns.len() {
             return Err(refused(format!("it has more than {LOOKUPS_MAX} keys, or more columns than its table")));
@@ -309,7 +310,7 @@ impl JoinColumns {
     }
 
     /// Returns the types of the compared columns.
-    pub(crate) fn compared_types(&self, schema: &TableSchema) -> Vec<ColumnType> {
+    pub fn compared_types(&self, schema: &TableSchema) -> Vec<ColumnType> {
         self.compared.iter().map(|index| schema.columns[*index].ty).collect()
     }
 
@@ -324,7 +325,7 @@ impl JoinColumns {
 
 /// Rejects lookup keys whose types can never match. `columns` holds the types of the table's key columns, and `given`
 /// the types of the job's key formulas.
-pub(crate) fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[ColumnType]) -> Result<(), CompileError> {
+pub fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[ColumnType]) -> Result<(), CompileError> {
     for (index, (key, (column, given))) in join.compared().zip(columns.iter().zip(given)).enumerate() {
         let by_order = index == join.keys.len();
         if !is_comparable(*given, *column, by_order) && !keys::is_converted(*given, *column, by_order) {

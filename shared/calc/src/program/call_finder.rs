@@ -51,9 +51,11 @@ fn lookup_keys(spec: &JobSpec) -> impl Iterator<Item = &str> {
 
 /// A call of a total or window function, whose value an earlier pass computes.
 #[derive(Clone)]
-pub(crate) struct PassCall {
-    pub(crate) text: String,
-    pub(crate) formulas: Vec<String>,
+pub struct PassCall {
+    /// The call as it is written.
+    pub text: String,
+    /// The row formulas among its arguments.
+    pub formulas: Vec<String>,
     kind: CallKind,
 }
 
@@ -76,17 +78,19 @@ impl PassCall {
         Self { text: text.to_owned(), formulas, kind: CallKind::Window(window) }
     }
 
-    pub(crate) fn is_window(&self) -> bool {
+    /// Whether this is a window function, and not a total.
+    pub fn is_window(&self) -> bool {
         matches!(self.kind, CallKind::Window(_))
     }
 
-    pub(crate) fn needs_order(&self) -> bool {
+    /// Whether the value depends on the order of the rows.
+    pub fn needs_order(&self) -> bool {
         matches!(&self.kind, CallKind::Window(Ok(window)) if window.needs_order())
     }
 
     /// Returns the call's result type, or `None` if it has no single type. `types` holds the type of each entry of
     /// `self.formulas`.
-    pub(crate) fn value_type(&self, types: &[FormulaType]) -> Result<Option<ColumnType>, CompileError> {
+    pub fn value_type(&self, types: &[FormulaType]) -> Result<Option<ColumnType>, CompileError> {
         match &self.kind {
             CallKind::Total(total) => {
                 let is_count = matches!(total.reduction, Reduction::Count | Reduction::Distinct);
@@ -103,7 +107,7 @@ impl PassCall {
 }
 
 /// Returns the totals and window functions in each of `texts`, which are formulas of `spec`.
-pub(crate) fn calls_of(spec: &JobSpec, texts: &[&str], limits: &FormulaLimits) -> Vec<Vec<PassCall>> {
+pub fn calls_of(spec: &JobSpec, texts: &[&str], limits: &FormulaLimits) -> Vec<Vec<PassCall>> {
     let Some(finder) = Finder::new(spec, limits) else { return Vec::new() };
     texts.iter().map(|text| finder.totals_in(text)).collect()
 }

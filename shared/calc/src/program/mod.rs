@@ -20,7 +20,7 @@ mod metadata;
 mod nesting;
 mod notes;
 mod nulls;
-pub(crate) mod order_checks;
+pub mod order_checks;
 mod output;
 mod pushdown;
 mod reductions;

@@ -81,7 +81,7 @@ fn depth_at(calls: &[(Range<usize>, Depth)], offset: usize) -> Depth {
 ///
 /// # Errors
 /// The nesting exceeds a limit.
-pub(crate) fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
+pub fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
     let (mut formulas, mut count) = (Vec::from_iter(named_formulas(spec)), 0);
     let indexes: HashMap<&str, usize> = formulas.iter().map(|(name, _)| *name).zip(0..).collect();
     // Skip `having` and result formulas: their names refer to group keys or results, and their outermost aggregates are

@@ -34,7 +34,7 @@ fn calls(spec: &JobSpec) -> Vec<(String, &str)> {
 
 /// Rejects the aggregates `first` and `last` outside `over` in a job whose rows are ordered by `order`. These
 /// aggregates read the rows in input order, and would ignore `order`.
-pub(crate) fn check_first_and_last(spec: &JobSpec, order: &[SortKey]) -> Result<(), CompileError> {
+pub fn check_first_and_last(spec: &JobSpec, order: &[SortKey]) -> Result<(), CompileError> {
     let keys = key_names(spec);
     // Ordering only by group keys is allowed: the rows of a group tie on those keys, and so stay in input order.
     if order.iter().all(|key| is_among(spec, &keys, key)) {

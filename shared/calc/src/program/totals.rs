@@ -8,9 +8,8 @@
 //! [`JobSpec::totals_in_lookup_keys`] is set.
 
 use super::call_finder::{EarlierPass, Finder};
-pub(crate) use super::call_finder::{PassCall, calls_of};
-pub use super::call_finder::{has_call_in_lookup_key, has_earlier_pass};
-pub(crate) use super::nesting::check_nesting;
+pub use super::call_finder::{PassCall, calls_of, has_call_in_lookup_key, has_earlier_pass};
+pub use super::nesting::check_nesting;
 use super::nesting::windows_too_deep;
 use super::windows::{WindowFunction, WindowPass, has_window_call};
 use super::{JobProgram, scalar_of_json};
@@ -118,7 +117,7 @@ pub(super) fn total_type(reduction: &Reduction, result: ColumnType) -> ColumnTyp
 }
 
 /// Binds `value` to the total whose call text is `name`. If the value is null, `null_type` gives the total's type.
-pub(crate) fn bind_total(spec: &mut JobSpec, name: &str, value: Scalar, null_type: Option<ColumnType>) {
+pub fn bind_total(spec: &mut JobSpec, name: &str, value: Scalar, null_type: Option<ColumnType>) {
     spec.bindings.push((name.to_owned(), value));
     spec.null_types.extend(null_type.map(|ty| (name.to_owned(), ty)));
     spec.symbols.vars_only.iter_mut().for_each(|allowed| allowed.push((name.to_owned(), None)));

@@ -4,7 +4,7 @@ use super::{OpenBook, print, require_valid};
 use crate::cmd::{Context, Session};
 use crate::failure::{Exit, Failure};
 use clap::Args;
-use quipu_calc::workbook::json_schema;
+use quipu_workbook::json_schema;
 use serde_json::json;
 use std::path::PathBuf;
 

@@ -1,8 +1,8 @@
 //! Prints the plan of a workbook as text, or as a Graphviz graph.
 
 use crate::output::table::TextTable;
-use quipu_calc::workbook::{BookCell, BookPlan};
 use quipu_spec::job::ColumnType;
+use quipu_workbook::{BookCell, BookPlan};
 use std::io::{self, Write};
 
 fn list<T: ToString>(items: &[T]) -> String {

@@ -2,8 +2,8 @@
 
 use super::cells::{CellGraph, UNKNOWN_MAX, edits_name, keys_name, value_name};
 use super::{BookCellKind, BookGroup, BookText};
-use crate::ordering::bare_key;
-use crate::result_list::aggregates_in;
+use quipu_calc::ordering::bare_key;
+use quipu_calc::result_list::aggregates_in;
 use quipu_engine::Plan;
 use quipu_formula::{Formula, NameTable, Symbols};
 use quipu_reduce::{aggregate_name, parse_aggregates, result_type, split_name};
@@ -15,9 +15,9 @@ const USAGE: &str = "write one aggregate such as sum(price * qty), or a formula 
 
 /// A named value of a group: an aggregate, or a formula over aggregates.
 #[derive(Clone)]
-pub(super) struct BookValue<'b> {
+pub(crate) struct BookValue<'b> {
     /// The name of the value's column in the result.
-    pub(super) name: &'b str,
+    pub(crate) name: &'b str,
     /// If the value is an aggregate, that aggregate. If it is a formula, the aggregates that the formula reads.
     aggregates: Vec<Aggregate>,
     /// The formula's text, if the value is a formula over aggregates.
@@ -25,7 +25,7 @@ pub(super) struct BookValue<'b> {
 }
 
 /// Whether a text is one aggregate without a name.
-pub(super) fn is_one_aggregate(text: &str) -> bool {
+pub(crate) fn is_one_aggregate(text: &str) -> bool {
     let Ok(aggregates) = parse_aggregates(text) else { return false };
     let [one] = &aggregates[..] else { return false };
     // A name that contains a parenthesis was generated, not given by the user: for example, `avg(x)` is named after its
@@ -76,7 +76,7 @@ fn reduced_type(aggregate: &Aggregate, input: Option<ColumnType>) -> Option<Colu
 
 impl<'b> CellGraph<'b> {
     /// Adds a node for each value of a group. Every value depends on the cells in `reads`.
-    pub(super) fn add_values(&mut self, owner: &'b str, group: &'b BookGroup, reads: &[usize]) {
+    pub(crate) fn add_values(&mut self, owner: &'b str, group: &'b BookGroup, reads: &[usize]) {
         let (first, names) = (self.nodes.len(), Vec::from_iter(group.values.keys()));
         for (name, text) in &group.values {
             let parsed = parse_value(name, text, group);
@@ -102,7 +102,7 @@ impl<'b> CellGraph<'b> {
 
     /// Adds a cell for the dependencies of each group's `having` and `sort`. Their formulas are checked later, when the
     /// group's pass is compiled.
-    pub(super) fn add_edits_of_groups(&mut self) {
+    pub(crate) fn add_edits_of_groups(&mut self) {
         let book = self.book;
         for (result, edits) in book.edits.iter().filter(|(result, _)| book.groups.contains_key(*result)) {
             let texts = Vec::from_iter(edits.having.iter().cloned().chain(edits.sort.iter().map(|key| key.formula())));
@@ -122,7 +122,7 @@ impl<'b> CellGraph<'b> {
 
     /// Returns a name table of the aggregates that occur in formulas over aggregates. Those formulas read each
     /// aggregate as a variable.
-    pub(super) fn aggregate_names(&self) -> NameTable {
+    pub(crate) fn aggregate_names(&self) -> NameTable {
         let mut table = NameTable::default();
         let formulas = self.nodes.iter().flat_map(|node| &node.value).filter(|value| value.formula.is_some());
         formulas.flat_map(|value| &value.aggregates).for_each(|one| table.add_variable(&aggregate_name(one)));
@@ -131,7 +131,7 @@ impl<'b> CellGraph<'b> {
 
     /// Infers the type of a group's value. The types of its aggregate arguments, and of the other values that it reads,
     /// must already be known.
-    pub(super) fn check_value(&mut self, id: usize) {
+    pub(crate) fn check_value(&mut self, id: usize) {
         let Some(value) = self.nodes[id].value.clone() else { return };
         let types = self.nodes[id].types.clone();
         if types.len() != value.aggregates.iter().flat_map(Aggregate::formulas).count() {

@@ -4,6 +4,8 @@
 //! the cells, infers their types, and then plans the passes over the table. Each [`BookPass`] is a query, and later
 //! passes read its aggregates through a lookup. Nothing here opens a file or runs a job.
 
+#![warn(missing_docs, unnameable_types)]
+
 mod calls;
 mod cells;
 mod key_totals;
@@ -166,8 +168,7 @@ pub struct BookSchemas {
 }
 
 /// An error in a workbook.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error, utoipa::ToSchema)]
 #[error("{file}:{line}:{column}: {message}")]
 pub struct BookError {
     /// The workbook, or a file that it includes.
@@ -177,10 +178,10 @@ pub struct BookError {
     /// The column in characters, from 1.
     pub column: usize,
     /// Stable error code.
-    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    #[schema(value_type = String)]
     pub code: CodeText,
     /// The code that the same mistake has in a query. It equals `code` unless that is broader.
-    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    #[schema(value_type = String)]
     pub query_code: CodeText,
     /// Human-readable message.
     pub message: String,

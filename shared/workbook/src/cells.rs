@@ -6,9 +6,9 @@
 
 use super::values::BookValue;
 use super::{BookError, BookSchemas, BookSpan, BookText, ERRORS_MAX, REDUCE, Workbook};
-use crate::lookup::{JoinColumns, check_keys};
-use crate::names::add_columns;
-use crate::totals::PassCall;
+use quipu_calc::lookup::{JoinColumns, check_keys};
+use quipu_calc::names::add_columns;
+use quipu_calc::totals::PassCall;
 use quipu_engine::Plan;
 use quipu_formula::{Definitions, Formula, FormulaError, NameTable, Symbols, constant, viewed_column};
 use quipu_spec::error::Code;
@@ -21,19 +21,18 @@ use std::sync::Arc;
 
 /// The maximum number of errors reported per formula. `CANDIDATES_MAX` is the maximum number of cell names that are
 /// searched for a spelling suggestion.
-pub(super) const UNKNOWN_MAX: usize = 4;
+pub(crate) const UNKNOWN_MAX: usize = 4;
 const CANDIDATES_MAX: usize = 1_000;
 /// The maximum number of cells that the error for a cycle lists.
 const CYCLE_SHOWN_MAX: usize = 10;
 /// The name of the cell that holds the `where` condition. Formulas cannot refer to this name.
-pub(super) const WHERE: &str = "(where)";
+pub(crate) const WHERE: &str = "(where)";
 /// The names of the cells that hold the keys of `unique` and of `order_by`.
-pub(super) const UNIQUE: &str = "(unique)";
-pub(super) const ORDER: &str = "(order_by)";
+pub(crate) const UNIQUE: &str = "(unique)";
+pub(crate) const ORDER: &str = "(order_by)";
 
 /// A node of a workbook's dependency graph, such as a column, variable, formula, lookup or aggregate.
-#[derive(Clone, Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct BookCell {
     /// The name by which formulas read the cell; in parentheses if they cannot read it.
     pub name: String,
@@ -53,8 +52,7 @@ pub struct BookCell {
 }
 
 /// The section of a workbook that a cell comes from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum BookCellKind {
     /// A column of the table.
@@ -87,38 +85,38 @@ quipu_spec::named!(BookCellKind {
 });
 
 /// A cell with the state that planning needs.
-pub(super) struct CellNode<'b> {
-    pub(super) cell: BookCell,
-    pub(super) at: BookSpan,
+pub(crate) struct CellNode<'b> {
+    pub(crate) cell: BookCell,
+    pub(crate) at: BookSpan,
     /// The lookup or group that the cell belongs to.
-    pub(super) owner: &'b str,
+    pub(crate) owner: &'b str,
     /// The cell's aggregate or formula over aggregates, if the cell is a valid value of a group.
-    pub(super) value: Option<BookValue<'b>>,
+    pub(crate) value: Option<BookValue<'b>>,
     /// The call, if the cell is a total or a window function.
-    pub(super) call: Option<PassCall>,
+    pub(crate) call: Option<PassCall>,
     /// If this node is a call within a formula, the index of the first cell that contains the call. Such nodes are
     /// omitted from the plan's list of cells.
-    pub(super) caller: Option<usize>,
+    pub(crate) caller: Option<usize>,
     /// If the cell replaces an input column, or is a call within such a cell, the name of that column.
-    pub(super) scope: Option<&'b str>,
+    pub(crate) scope: Option<&'b str>,
     /// The formulas that are evaluated for each row.
-    pub(super) texts: Vec<BookText>,
+    pub(crate) texts: Vec<BookText>,
     formulas: Vec<Formula>,
     /// The number of formula nodes that the cell counts for in the size limit of all passes.
-    pub(super) size: usize,
+    pub(crate) size: usize,
     /// The type of each formula.
-    pub(super) types: Vec<Option<ColumnType>>,
+    pub(crate) types: Vec<Option<ColumnType>>,
     /// The cells that this cell reads in each row.
-    pub(super) reads: Vec<usize>,
+    pub(crate) reads: Vec<usize>,
     /// If the cell is a formula over aggregates, the other values of the same group that it reads. The same pass
     /// computes the cell and these values.
-    pub(super) siblings: Vec<usize>,
+    pub(crate) siblings: Vec<usize>,
     /// The length of the longest dependency chain that starts at this cell and follows `siblings`.
-    pub(super) level: usize,
+    pub(crate) level: usize,
     /// The length of the longest chain of reductions that must finish before the cell has a value.
-    pub(super) depth: usize,
+    pub(crate) depth: usize,
     /// Whether the cell is valid but has no single type, so that no formula can read it.
-    pub(super) is_untyped: bool,
+    pub(crate) is_untyped: bool,
 }
 
 /// Returns how many formula nodes a variable's value counts for in the size limit of a job.
@@ -130,33 +128,33 @@ fn nodes_of(value: &Scalar) -> usize {
     }
 }
 
-pub(super) struct CellGraph<'b> {
-    pub(super) book: &'b Workbook,
-    pub(super) schemas: &'b BookSchemas,
-    pub(super) limits: &'b FormulaLimits,
-    pub(super) nodes: Vec<CellNode<'b>>,
-    pub(super) by_name: HashMap<String, usize>,
+pub(crate) struct CellGraph<'b> {
+    pub(crate) book: &'b Workbook,
+    pub(crate) schemas: &'b BookSchemas,
+    pub(crate) limits: &'b FormulaLimits,
+    pub(crate) nodes: Vec<CellNode<'b>>,
+    pub(crate) by_name: HashMap<String, usize>,
     /// The cell indexes in topological order: each cell comes after the cells that it reads.
-    pub(super) order: Vec<usize>,
-    pub(super) errors: Vec<BookError>,
+    pub(crate) order: Vec<usize>,
+    pub(crate) errors: Vec<BookError>,
     /// The functions and names that are used to parse formulas over aggregates.
-    pub(super) result_definitions: Arc<Definitions>,
+    pub(crate) result_definitions: Arc<Definitions>,
     /// The total number of nodes in the formulas parsed so far.
-    pub(super) size: usize,
+    pub(crate) size: usize,
 }
 
 /// Returns the name of the cell that holds the keys of a group.
-pub(super) fn keys_name(group: &str) -> String {
+pub(crate) fn keys_name(group: &str) -> String {
     format!("(group {group})")
 }
 
 /// Returns the name of the cell that holds the dependencies of a result's `having` and `sort`.
-pub(super) fn edits_name(result: &str) -> String {
+pub(crate) fn edits_name(result: &str) -> String {
     format!("(output {result})")
 }
 
 /// Returns the key in [`CellGraph::by_name`] of the cell that is called `name` within `scope`.
-pub(super) fn scoped_name(scope: Option<&str>, name: &str) -> String {
+pub(crate) fn scoped_name(scope: Option<&str>, name: &str) -> String {
     match scope {
         None => name.to_owned(),
         Some(column) if column == name => format!("(input {name})"),
@@ -165,12 +163,12 @@ pub(super) fn scoped_name(scope: Option<&str>, name: &str) -> String {
 }
 
 /// Returns the name by which formulas read a value of a group.
-pub(super) fn value_name(group: &str, value: &str) -> String {
+pub(crate) fn value_name(group: &str, value: &str) -> String {
     if group == REDUCE { value.to_owned() } else { format!("{group}.{value}") }
 }
 
 impl<'b> CellGraph<'b> {
-    pub(super) fn new(book: &'b Workbook, schemas: &'b BookSchemas, limits: &'b FormulaLimits) -> Self {
+    pub(crate) fn new(book: &'b Workbook, schemas: &'b BookSchemas, limits: &'b FormulaLimits) -> Self {
         let (nodes, by_name, order, errors) = (Vec::new(), HashMap::new(), Vec::new(), book.errors.clone());
         let result_definitions = Arc::default();
         let mut graph = Self { book, schemas, limits, nodes, by_name, order, errors, result_definitions, size: 0 };
@@ -187,23 +185,23 @@ impl<'b> CellGraph<'b> {
         graph
     }
 
-    pub(super) fn refuse(&mut self, at: &BookSpan, code: Code, message: String) {
+    pub(crate) fn refuse(&mut self, at: &BookSpan, code: Code, message: String) {
         self.refuse_as(at, code, code, message);
     }
 
     /// Like [`Self::refuse`], but also records `query_code`, the error code that the same mistake has in a query.
-    pub(super) fn refuse_as(&mut self, at: &BookSpan, code: Code, query_code: Code, message: String) {
+    pub(crate) fn refuse_as(&mut self, at: &BookSpan, code: Code, query_code: Code, message: String) {
         if self.errors.len() < ERRORS_MAX {
             self.errors.push(BookError { query_code: query_code.into(), ..self.book.error(at, code, message) });
         }
     }
 
-    pub(super) fn refuse_formula(&mut self, id: usize, text: &BookText, error: &FormulaError) {
+    pub(crate) fn refuse_formula(&mut self, id: usize, text: &BookText, error: &FormulaError) {
         let message = format!("{}: {}", self.nodes[self.nodes[id].caller.unwrap_or(id)].cell.name, error.message);
         self.refuse(&self.book.span_of(text, error), error.code, message);
     }
 
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         name: &str,
         kind: BookCellKind,
@@ -295,9 +293,9 @@ impl<'b> CellGraph<'b> {
 
     /// Splits a group key `NAME = FORMULA` into its name and formula, unless the whole key is a column header of the
     /// table.
-    pub(super) fn group_key(&self, key: &BookText) -> QueryFormula {
+    pub(crate) fn group_key(&self, key: &BookText) -> QueryFormula {
         let text = key.text.trim();
-        let (name, formula) = crate::column_list::parse_key(text);
+        let (name, formula) = quipu_calc::column_list::parse_key(text);
         let mut columns = self.schemas.input.iter().flat_map(|schema| &schema.columns);
         if name.is_some() && columns.any(|column| column.name.trim() == text) {
             return quipu_kernel::syntax::quoted(text).into();
@@ -401,7 +399,7 @@ impl<'b> CellGraph<'b> {
     }
 
     /// Returns whether `size` formula nodes are within the limit `job_nodes_max`, and records an error if not.
-    pub(super) fn fits(&mut self, size: usize, at: &BookSpan) -> bool {
+    pub(crate) fn fits(&mut self, size: usize, at: &BookSpan) -> bool {
         let max = self.limits.effective().job_nodes_max;
         if size > max {
             let message =
@@ -484,7 +482,7 @@ impl<'b> CellGraph<'b> {
     }
 
     /// Whether every table has a schema.
-    pub(super) fn knows_tables(&self) -> bool {
+    pub(crate) fn knows_tables(&self) -> bool {
         self.schemas.input.is_some() && self.book.lookups.keys().all(|name| self.schemas.lookups.contains_key(name))
     }
 
@@ -502,7 +500,7 @@ impl<'b> CellGraph<'b> {
     }
 
     /// Whether a name may be a column of a table whose schema is not known.
-    pub(super) fn may_exist(&self, name: &str) -> bool {
+    pub(crate) fn may_exist(&self, name: &str) -> bool {
         let lookup = name.split('.').next().unwrap_or_default();
         let is_unopened = self.book.lookups.contains_key(lookup) && !self.schemas.lookups.contains_key(lookup);
         self.schemas.input.is_none() || self.book.is_partial || is_unopened

@@ -7,7 +7,7 @@
 use super::BookPass;
 use super::cells::{CellGraph, keys_name};
 use super::steps::PassDraft;
-use crate::totals::{PassCall, bind_total};
+use quipu_calc::totals::{PassCall, bind_total};
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, JobSpec, OnError, Scalar};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,7 @@ impl CellGraph<'_> {
     /// Finds the groups that any of `drafts` looks up, and returns the totals that the keys of those groups read.
     /// Records an error and returns `None` if such a key has a window function whose values could differ between
     /// passes.
-    pub(super) fn totals_in_keys<'d>(
+    pub(crate) fn totals_in_keys<'d>(
         &mut self,
         drafts: impl Iterator<Item = &'d PassDraft>,
     ) -> Option<BTreeSet<usize>> {

@@ -4,11 +4,11 @@
 use super::cells::{CellGraph, CellNode, ORDER, UNIQUE, keys_name};
 use super::steps::PassDraft;
 use super::{BookCellKind, BookPass, BookSortKey, ROWS};
-use crate::error::CompileError;
-use crate::lookup::GROUP_KEY;
-use crate::lower::lower_without_row_limit;
-use crate::program::order_checks::check_first_and_last;
-use crate::result_list::{key_names, with_complete_groups};
+use quipu_calc::lookup::GROUP_KEY;
+use quipu_calc::lower::lower_without_row_limit;
+use quipu_calc::program::CompileError;
+use quipu_calc::program::order_checks::check_first_and_last;
+use quipu_calc::result_list::{key_names, with_complete_groups};
 use quipu_spec::job::{
     ColumnType, JobKind, JobSpec, Reduction, RowFormat, SortKey, SymbolPolicy, TableColumn, TableFormat, TableSchema,
 };
@@ -17,7 +17,7 @@ use quipu_spec::query::{Query, QueryFormula, QueryLookup, TableSource};
 use std::collections::BTreeMap;
 
 /// The name prefix of the lookups through which a pass reads the outputs of earlier passes.
-pub(super) const PASS_PREFIX: &str = "_pass";
+pub(crate) const PASS_PREFIX: &str = "_pass";
 /// The length in bytes to which a job's name is truncated.
 const NAME_BYTES_MAX: usize = 100;
 
@@ -56,7 +56,7 @@ fn counting_rows(spec: &JobSpec) -> JobSpec {
 impl CellGraph<'_> {
     /// Returns the job of a pass, without its row limit. `earlier` lists the earlier passes, each with the values that
     /// this pass reads from it.
-    pub(super) fn job(
+    pub(crate) fn job(
         &self,
         input: &TableSchema,
         draft: &PassDraft,
@@ -165,7 +165,7 @@ impl CellGraph<'_> {
     }
 
     /// Returns the output schema of a pass that reduces: its keys, then its values.
-    pub(super) fn output_schema(&self, spec: &JobSpec, draft: &PassDraft) -> TableSchema {
+    pub(crate) fn output_schema(&self, spec: &JobSpec, draft: &PassDraft) -> TableSchema {
         let types = self.by_name.get(&keys_name(&draft.result)).map_or(&[][..], |id| &self.nodes[*id].types);
         let keys = key_names(spec).into_iter().zip(types).enumerate();
         let keys = keys.map(|(index, (name, ty))| (name, format!("{GROUP_KEY}{index}"), *ty));

@@ -5,7 +5,7 @@ use super::values::is_one_aggregate;
 use super::{
     BookEdits, BookGroup, BookLookup, BookSortKey, BookSpan, BookTable, BookTest, BookText, REDUCE, ROWS, Workbook,
 };
-use crate::lookup::LOOKUPS_MAX;
+use quipu_calc::lookup::LOOKUPS_MAX;
 use quipu_kernel::calendar;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;

@@ -6,10 +6,10 @@
 
 use super::cells::{CellGraph, ORDER, UNIQUE, edits_name, scoped_name};
 use super::{BookCellKind, BookSpan, BookText, ROWS};
-use crate::lower::{no_input, no_lookup_table, no_schema};
-use crate::ordering::{formula_of, is_computation, row_variable, variable_named};
-use crate::row_number::{ROW_NUMBER, reads_row_number};
-use crate::totals::{PassCall, calls_of, check_nesting};
+use quipu_calc::lower::{no_input, no_lookup_table, no_schema};
+use quipu_calc::ordering::{formula_of, is_computation, row_variable, variable_named};
+use quipu_calc::totals::{PassCall, calls_of, check_nesting};
+use quipu_calc::windows::{ROW_NUMBER, reads_row_number};
 use quipu_formula::FormulaType;
 use quipu_spec::job::{ColumnType, JobKind, JobSpec};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
@@ -18,7 +18,7 @@ use std::collections::HashSet;
 impl CellGraph<'_> {
     /// Adds a graph node for each call of a total or window function. Returns false if an error prevents further
     /// analysis.
-    pub(super) fn add_calls(&mut self) -> bool {
+    pub(crate) fn add_calls(&mut self) -> bool {
         let job = self.job_of_all_formulas();
         if let Err(error) = check_nesting(&job, self.limits) {
             self.refuse(&BookSpan::default(), error.code(), error.to_string());
@@ -119,7 +119,7 @@ impl CellGraph<'_> {
 
     /// Adds a dependency on `order_by` to each window call that needs a row order, unless a key of `order_by` depends
     /// on that call.
-    pub(super) fn order_windows(&mut self) {
+    pub(crate) fn order_windows(&mut self) {
         let Some(order) = self.by_name.get(ORDER).copied() else { return };
         let (mut is_read, mut open) = (vec![false; self.nodes.len()], vec![order]);
         while let Some(id) = open.pop() {
@@ -135,7 +135,7 @@ impl CellGraph<'_> {
     }
 
     /// Infers the type of a call node, after the types of its arguments are known.
-    pub(super) fn check_call(&mut self, id: usize) {
+    pub(crate) fn check_call(&mut self, id: usize) {
         let node = &self.nodes[id];
         let Some(call) = &node.call else { return };
         let is_sound = self.errors.is_empty() && self.knows_tables();

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 /// The options of `quipu map` that describe an input table's dialect, with their JSON types.
-pub(super) const DIALECT: [(&str, &str); 20] = [
+pub(crate) const DIALECT: [(&str, &str); 20] = [
     ("input_format", "string"),
     ("delimiter", "string"),
     ("no_header", "boolean"),

@@ -15,31 +15,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of passes per workbook. It equals the limit on lookups, because the last pass may need a lookup
 /// for each earlier pass.
-const PASSES_MAX: usize = crate::lookup::LOOKUPS_MAX;
+const PASSES_MAX: usize = quipu_calc::lookup::LOOKUPS_MAX;
 
 /// The identifier of a pass. Passes run in the sort order of their keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct PassKey {
+pub(crate) struct PassKey {
     /// The length of the longest chain of reductions that any value of the pass needs.
     depth: usize,
-    pub(super) result: String,
+    pub(crate) result: String,
     /// Whether the pass filters, sorts or renames its groups. If so, other passes cannot look up values in its output.
     is_edited: bool,
 }
 
 #[derive(Default)]
-pub(super) struct PassDraft {
-    pub(super) result: String,
-    pub(super) is_wanted: bool,
-    pub(super) makes: BTreeSet<usize>,
+pub(crate) struct PassDraft {
+    pub(crate) result: String,
+    pub(crate) is_wanted: bool,
+    pub(crate) makes: BTreeSet<usize>,
     /// The cells that the pass needs for each row.
-    pub(super) needs: BTreeSet<usize>,
+    pub(crate) needs: BTreeSet<usize>,
     /// The aggregated values that this pass reads, keyed by the earlier pass that computes them.
-    pub(super) reads: BTreeMap<PassKey, Vec<usize>>,
+    pub(crate) reads: BTreeMap<PassKey, Vec<usize>>,
 }
 
 impl CellGraph<'_> {
-    pub(super) fn drafts(&mut self, input: &TableSchema, wanted: &[String]) -> Option<BTreeMap<PassKey, PassDraft>> {
+    pub(crate) fn drafts(&mut self, input: &TableSchema, wanted: &[String]) -> Option<BTreeMap<PassKey, PassDraft>> {
         let wanted: BTreeSet<&String> = wanted.iter().collect();
         let mut open: BTreeMap<PassKey, PassDraft> = wanted.into_iter().map(|result| self.whole(result)).collect();
         let (mut done, mut size) = (BTreeMap::new(), 0);
@@ -115,7 +115,7 @@ impl CellGraph<'_> {
     }
 
     /// Returns the cells in `open`, and all cells that they read in each row, directly or transitively.
-    pub(super) fn reachable_from(&self, mut open: Vec<usize>) -> BTreeSet<usize> {
+    pub(crate) fn reachable_from(&self, mut open: Vec<usize>) -> BTreeSet<usize> {
         let mut needs = BTreeSet::new();
         while let Some(id) = open.pop() {
             if !needs.insert(id) {

@@ -4,9 +4,8 @@ use super::cells::CellGraph;
 use super::query::PASS_PREFIX;
 use super::steps::PassKey;
 use super::{BookCell, BookError, BookSchemas, BookSpan, REDUCE, ROWS, Workbook};
-use crate::error::CompileError;
-use crate::program::JobProgram;
-use crate::totals::with_placeholders;
+use quipu_calc::program::{CompileError, JobProgram};
+use quipu_calc::totals::with_placeholders;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, RowFormat, TableInput, TableSchema};
@@ -19,8 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const JOBS_FACTOR: usize = 32;
 
 /// The plan of a workbook.
-#[derive(Clone, Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct BookPlan {
     /// The workbook's errors, in source order; at most 100.
     pub errors: Vec<BookError>,
@@ -31,8 +29,7 @@ pub struct BookPlan {
 }
 
 /// One pass over the table: a job.
-#[derive(Clone, Debug, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
 pub struct BookPass {
     /// The pass's number, from 1.
     pub number: usize,
@@ -59,10 +56,10 @@ pub struct BookPass {
     pub spec_bytes: usize,
     /// The call texts of this pass's totals that occur in the keys of a group that some pass looks up.
     #[serde(skip)]
-    pub(super) key_totals: Vec<String>,
+    pub(crate) key_totals: Vec<String>,
     /// The pass's job spec. It has the schemas of its tables, but not their content or location.
     #[serde(skip)]
-    pub(super) spec: JobSpec,
+    pub(crate) spec: JobSpec,
 }
 
 impl BookPass {
