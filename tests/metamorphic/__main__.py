@@ -74,6 +74,8 @@ def properties_of(job: Job, only_fronts: list[str] | None) -> list[Property]:
 def check_job(tested: Product, job: Job, checks: list[Property], shrinks: bool) -> list[Verdict]:
     trial = Trial(tested)
     job = job.without("--strict")
+    if "--direct" in job.options:
+        job = job.given("has no tail", "")
     if {"--direct", "--exact"} <= job.options:
         # Workers cannot merge exact quantiles.
         job = job.given("has no quantile", "")

@@ -32,8 +32,9 @@ COLUMNS = ["{qty} > 3", 'if({qty} > 5, "many", "few")', MIXED_COLUMN, '{g} + "!"
 TABLE_COLUMNS = ["{day} + {qty}", "{amount} * 2", "if({paid}, {amount}, -{amount})", "{at}", "is_null({weight})"]
 AGGREGATES = [
     "sum({qty})", "mean({price})", "count({price})", "max({g})", "median({price})", "distinct({qty})", "first({g})",
-    "stddev({qty})", "corr({price}, {qty})", "sum({price}) + count(*)",
+    "stddev({qty})", "corr({price}, {qty})", "sum({price}) + count(*)", "skewness({price})", "kurtosis({qty})",
 ]  # fmt: skip
+TAIL_AGGREGATES = ["shortfall({price}, 0.8)", "interval({price}, 0.5, low)"]
 TABLE_AGGREGATES = ["sum({amount})", "min({day})", "max({at})", "any({paid})", "distinct({code})", "last({code})"]
 CONDITIONS = ["{qty} > 3", '{g} != "a"', "{price} < 60 && {paid}", '{day} >= "2024-06-01"', "{id} % 3 != 1"]
 # Each with the aggregate that it reads.
@@ -145,6 +146,7 @@ def aggregates_of(job: Job) -> dict[str, str]:
         return {"n": given}
     pool = AGGREGATES + (TABLE_AGGREGATES if has_table(job) else [])
     pool = [text for text in pool if "median" not in text or job.value("has no quantile") is None]
+    pool += TAIL_AGGREGATES if job.value("has no tail") is None else []
     texts = job.random("--reduce").sample(pool, 2) + [f"sum({name})" for name in list(computed_of(job))[:1]]
     return {"n": "count(*)"} | {f"r{number}": text for number, text in enumerate(texts)}
 

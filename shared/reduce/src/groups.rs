@@ -128,6 +128,7 @@ pub fn result_type(reduction: &Reduction, ty: ColumnType) -> ColumnType {
         R::Top { .. } | R::Bottom { .. } | R::Argmin | R::Argmax | R::Histogram { .. } | R::AutoHistogram { .. } => {
             ColumnType::String
         }
+        R::Interval { end: None, .. } => ColumnType::String,
         _ => ColumnType::Float,
     }
 }

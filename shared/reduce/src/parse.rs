@@ -4,13 +4,14 @@ use super::error::ReduceError;
 use super::histogram;
 use super::limits::REDUCTIONS_MAX;
 use quipu_kernel::syntax::split_at_commas;
-use quipu_spec::job::{Aggregate, QuantileMethod, Reduction};
+use quipu_spec::job::{Aggregate, IntervalEnd, QuantileMethod, Reduction};
 
 /// Maximum number of rows that `top` or `bottom` may return.
 const RANKED_ROWS_MAX: u32 = 1_000;
 
 const KNOWN: &str = "count sum mean min max argmin argmax variance stddev any all histogram(lo,hi,bins) quantile(p) median \
-                     first last distinct product geomean cov(y,x) corr(y,x) slope(y,x) intercept(y,x) top(k) bottom(k)";
+                     first last distinct product geomean cov(y,x) corr(y,x) slope(y,x) intercept(y,x) top(k) bottom(k) \
+                     skewness kurtosis shortfall(p) interval(p)";
 const ALIASES: [(&str, &str); 7] = [
     ("avg", "mean"),
     ("average", "mean"),
@@ -102,7 +103,8 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
         // Treat the first argument of `median` as a formula, even if it is spelled like the option `lower` or
         // `estimate`. See `median_option`.
         ("median", [first, ..]) if *first != "exact" => arguments.split_at(1),
-        ("histogram" | "quantile" | "median", _) => arguments.split_at(0),
+        ("shortfall" | "interval", [_, p, ..]) if !matches!(*p, "low" | "high") => arguments.split_at(1),
+        ("histogram" | "quantile" | "median" | "shortfall" | "interval", _) => arguments.split_at(0),
         _ => arguments.split_at(arguments.len()),
     };
     // For an alias, or a median with options, the result's name is the call as the user wrote it.
@@ -178,6 +180,11 @@ fn written(reduction: &Reduction, mut arguments: Vec<String>) -> String {
             arguments.push(p.to_string());
             arguments.extend(method_name(method).into_iter().chain([ESTIMATE]).map(str::to_owned));
         }
+        Reduction::Shortfall(p) => arguments.push(p.to_string()),
+        Reduction::Interval { p, end } => {
+            arguments.push(p.to_string());
+            arguments.extend(end.map(|end| String::from(if end == IntervalEnd::Low { "low" } else { "high" })));
+        }
         Reduction::Top { rows } | Reduction::Bottom { rows } => arguments.insert(0, rows.to_string()),
         _ => {}
     }
@@ -243,6 +250,10 @@ pub(super) fn base_name(reduction: &Reduction) -> &'static str {
         Reduction::Corr => "corr",
         Reduction::Slope => "slope",
         Reduction::Intercept => "intercept",
+        Reduction::Skewness => "skewness",
+        Reduction::Kurtosis => "kurtosis",
+        Reduction::Shortfall(_) => "shortfall",
+        Reduction::Interval { .. } => "interval",
     }
 }
 
@@ -270,6 +281,12 @@ pub(super) fn check(reductions: &[Reduction]) -> Result<(), ReduceError> {
                 if !(0.0..=1.0).contains(&p) =>
             {
                 return Err(argument("quantile", format!("{p} is not from 0 to 1")));
+            }
+            Reduction::Shortfall(p) if !(0.0..1.0).contains(&p) => {
+                return Err(argument("shortfall", format!("{p} is not from 0 to below 1")));
+            }
+            Reduction::Interval { p, .. } if !(0.0..=1.0).contains(&p) => {
+                return Err(argument("interval", format!("{p} is not from 0 to 1")));
             }
             _ => {}
         }
@@ -354,6 +371,17 @@ fn reduction_of(name: &str, arguments: &[&str]) -> Result<Reduction, ReduceError
         "corr" => Reduction::Corr,
         "slope" => Reduction::Slope,
         "intercept" => Reduction::Intercept,
+        "skewness" => Reduction::Skewness,
+        "kurtosis" => Reduction::Kurtosis,
+        "shortfall" => return probability_of("shortfall", arguments).map(Reduction::Shortfall),
+        "interval" => {
+            let (rest, end) = match arguments {
+                [rest @ .., "low"] => (rest, Some(IntervalEnd::Low)),
+                [rest @ .., "high"] => (rest, Some(IntervalEnd::High)),
+                all => (all, None),
+            };
+            return probability_of("interval", rest).map(|p| Reduction::Interval { p, end });
+        }
         "histogram" => return histogram_of(arguments),
         "quantile" => {
             const USAGE: &str = "it takes one number from 0 to 1, as in quantile(0.5)";
@@ -368,6 +396,11 @@ fn reduction_of(name: &str, arguments: &[&str]) -> Result<Reduction, ReduceError
         _ => return Err(unknown(name)),
     };
     if arguments.is_empty() { Ok(reduction) } else { Err(argument(base_name(&reduction), "it takes no arguments")) }
+}
+
+fn probability_of(name: &'static str, arguments: &[&str]) -> Result<f64, ReduceError> {
+    let p = if let [p] = arguments { number(name, p).ok() } else { None };
+    p.map(|p| p + 0.0).ok_or_else(|| argument(name, format!("it takes a probability, as in {name}(x, 0.95)")))
 }
 
 fn rows_of(name: &'static str, arguments: &[&str]) -> Result<u32, ReduceError> {

@@ -12,7 +12,7 @@ use super::set::{ReducerSet, Truth};
 use super::sketch::{Sketch, SketchRepr};
 use super::sum::{Squares, Sums, SumsRepr};
 use quipu_spec::decimal::Decimal;
-use quipu_spec::job::{QuantileMethod, Reduction};
+use quipu_spec::job::{IntervalEnd, QuantileMethod, Reduction};
 use serde::{Deserialize, Serialize};
 
 /// The version of the encoding below. Raise it when any aggregator or encoding changes.
@@ -56,6 +56,10 @@ pub(super) enum ReductionRepr {
     Bottom { rows: u32 },
     AutoHistogram { bins: u32 },
     QuantileEstimate { p: f64, method: QuantileMethod },
+    Skewness,
+    Kurtosis,
+    Shortfall(f64),
+    Interval { p: f64, end: Option<IntervalEnd> },
 }
 
 #[derive(Serialize, Deserialize)]

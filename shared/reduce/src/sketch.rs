@@ -212,11 +212,23 @@ impl Sketch {
         self.nan > 0
     }
 
+    /// Returns the least and the greatest value, if all values are finite.
+    pub(super) fn finite_range(&self) -> Option<(f64, f64)> {
+        if self.nan | self.minus_infinity | self.plus_infinity == 0 { self.range } else { None }
+    }
+
+    /// Returns the value that represents each bucket, with the bucket's count, in ascending order.
+    pub(super) fn buckets(&self) -> impl Iterator<Item = (f64, u64)> {
+        std::iter::once((f64::NEG_INFINITY, self.minus_infinity))
+            .chain(self.negative.iter().rev().map(|(bucket, count)| (-value(bucket), count)))
+            .chain([(0.0, self.zero)])
+            .chain(self.positive.iter().map(|(bucket, count)| (value(bucket), count)))
+            .chain([(f64::INFINITY, self.plus_infinity)])
+    }
+
     /// Returns an estimate of the value at `rank`, counted from 0, and a bound on its absolute error. The estimate is
     /// in the same bucket as the value, and is exact for the first and last rank.
     pub(super) fn at_rank(&self, rank: u64) -> Option<(f64, f64)> {
-        let negative = self.negative.iter().rev().map(|(bucket, count)| (-value(bucket), count));
-        let positive = self.positive.iter().map(|(bucket, count)| (value(bucket), count));
         let n = self
             .negative
             .iter()
@@ -224,13 +236,8 @@ impl Sketch {
             .map(|(_, count)| count)
             .chain([self.zero, self.minus_infinity, self.plus_infinity])
             .fold(0, u64::saturating_add);
-        let all = std::iter::once((f64::NEG_INFINITY, self.minus_infinity))
-            .chain(negative)
-            .chain([(0.0, self.zero)])
-            .chain(positive)
-            .chain([(f64::INFINITY, self.plus_infinity)]);
         let mut passed = 0_u64;
-        for (x, count) in all {
+        for (x, count) in self.buckets() {
             passed = passed.saturating_add(count);
             if passed > rank {
                 return Some(match self.range {

@@ -25,7 +25,7 @@ pub use draws::{Correlation, Distribution, Draw, RowDraws, SampleMethod};
 pub use estimates::ResultEstimates;
 pub use output::{KeyedText, ResultFormat, RowFormat, SortKey};
 pub use queue::{Dependency, DependencyEnd, QueueOptions};
-pub use reduction::{Aggregate, QuantileMethod, Reduction, ResultFormula};
+pub use reduction::{Aggregate, IntervalEnd, QuantileMethod, Reduction, ResultFormula};
 pub use scalar::{Scalar, float_name, named_float};
 pub use schedule::{MissedRuns, Overlap, ScheduleSpec};
 pub use symbols::{Division, FunctionSet, SymbolPolicy};

@@ -9,7 +9,12 @@ const ROWS: [&str; 7] =
     ["sweep", "--over", "i=0:150000:1", "--let", "y=math::sin(float(i))", "--set", "x=1.0 + y * 1e-13"];
 /// Reductions over values that are close enough for their median to take four passes.
 const PASSES: [&str; 3] = ["-q", "--reduce", "median(exact),histogram(y,auto,5),sum,distinct(y),corr(x,y),top(2),last"];
-const LARGE_GROUPS: [&str; 4] = ["--reduce", "median(y,exact),geomean,slope(x,y)", "--by", "floor_div(i, 70000)"];
+const LARGE_GROUPS: [&str; 4] = [
+    "--reduce",
+    "median(y,exact),geomean,slope(x,y),kurtosis,shortfall(0.9),interval(0.9)",
+    "--by",
+    "floor_div(i, 70000)",
+];
 const MANY_GROUPS: [&str; 4] = ["--reduce", "sum(y),first", "--by", "i * i % 100003"];
 
 #[test]

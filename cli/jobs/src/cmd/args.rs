@@ -333,6 +333,7 @@ pub(crate) struct RowArgs {
     /// count sum mean min max argmin argmax variance stddev any all
     /// median first last distinct product geomean top(K) bottom(K)
     /// histogram(LO,HI,BINS) histogram(auto,BINS) quantile(P) quantile(P,exact|estimate)
+    /// skewness kurtosis shortfall(P) interval(P) interval(P,low|high)
     ///
     /// Each can take a formula and a name: sum(price * qty),share=mean(paid)
     /// histogram(X,LO,HI,BINS) quantile(X,P) quantile(X,P,lower|higher|nearest) top(K,X)

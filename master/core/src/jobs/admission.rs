@@ -240,8 +240,8 @@ impl Admission {
         let program = if spec.selects_rows() { self.compile_sorted(&lean_spec)? } else { program };
         self.check_rows(spec, program.rows())?;
         if spec.sink.is_some() && program.reducers().is_some_and(JobReducers::may_take_passes) {
-            let message =
-                "exact quantiles may take several passes, which workers can't merge; leave out --direct or --exact";
+            let message = "shortfall, interval and exact quantiles may take several passes, which workers can't merge; \
+                           leave out --direct or --exact";
             return Err(ServiceError::new(Code::BadField, message));
         }
         let plan = JobPlan { data_zone: self.data_zones.for_job(spec), ..self.plan(&program, spec) };

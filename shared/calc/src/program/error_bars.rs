@@ -59,6 +59,8 @@ fn is_regular(reduction: &Reduction, ty: ColumnType) -> bool {
         R::Count => true,
         R::Sum => !matches!(ty, ColumnType::Decimal(_)),
         R::Min | R::Max | R::First | R::Last | R::Product | R::QuantileEstimate { .. } => false,
+        // The ends of a shortest interval converge only as the cube root of the rows.
+        R::Interval { .. } => false,
         _ if reduction.as_quantile().is_some_and(|(p, _)| p == 0.0 || p == 1.0) => false,
         _ => result_type(reduction, ty) == ColumnType::Float,
     }

@@ -64,6 +64,15 @@ impl Mul for &Dyadic {
 }
 
 impl Dyadic {
+    pub(super) fn new(units: i128, exponent: i32) -> Self {
+        Self { units: units.into(), exponent }
+    }
+
+    /// Returns the exact value of `x`, or `None` if it is not finite.
+    pub(super) fn finite(x: f64) -> Option<Self> {
+        term(Numeric::Float(x)).map(|(units, exponent)| Self::new(units.into(), exponent))
+    }
+
     pub(super) fn is_negative(&self) -> bool {
         self.units.sign() == Sign::Minus
     }

@@ -11,6 +11,7 @@ mod leaders;
 mod product;
 mod quantiles;
 mod ranked;
+mod shape;
 mod states;
 mod sums;
 mod totals;
@@ -176,6 +177,9 @@ enum AggregatorKind {
     Product,
     Distinct,
     Quantiles { exact: bool },
+    Shortfall(f64),
+    Interval(f64),
+    Shape,
     Bins(u32),
     Edge { last: bool },
     Bound { highest: bool, ty: ColumnType },
@@ -195,6 +199,9 @@ impl AggregatorKind {
             (R::Distinct, _) => Self::Distinct,
             (R::Median | R::Quantile(_) | R::QuantileEstimate { .. }, _) => Self::Quantiles { exact },
             (R::QuantileBy { exact: own, .. }, _) => Self::Quantiles { exact: exact || *own },
+            (R::Shortfall(p), _) => Self::Shortfall(*p),
+            (R::Interval { p, .. }, _) => Self::Interval(*p),
+            (R::Skewness | R::Kurtosis, _) => Self::Shape,
             (R::AutoHistogram { bins }, _) => Self::Bins(*bins),
             (R::First | R::Last, _) => Self::Edge { last: *reduction == R::Last },
             (R::Min | R::Max, None | Some(ColumnType::Decimal(_) | ColumnType::String)) => {
@@ -227,6 +234,9 @@ impl AggregatorKind {
                 exact,
                 questions: reductions.filter_map(Reduction::as_quantile).collect(),
             }),
+            Self::Shortfall(p) => new_states(quantiles::ShortfallAggregator { p }),
+            Self::Interval(p) => new_states(quantiles::IntervalAggregator { p }),
+            Self::Shape => new_states(shape::ShapeAggregator),
             Self::Bins(bins) => new_states(bins::BinsAggregator { bins }),
             Self::Edge { last } => new_states(ranked::EdgeAggregator { last }),
             Self::Bound { highest, ty } => new_states(ranked::BoundAggregator { highest, ty }),
@@ -271,9 +281,10 @@ impl Accumulators {
     }
 
     pub(super) fn may_take_passes(&self) -> bool {
+        use AggregatorKind::{Bins, Interval, Quantiles, Shortfall};
         self.aggregators
             .iter()
-            .any(|(_, kind, _)| matches!(kind, AggregatorKind::Quantiles { exact: true } | AggregatorKind::Bins(_)))
+            .any(|(_, kind, _)| matches!(kind, Quantiles { exact: true } | Shortfall(_) | Interval(_) | Bins(_)))
     }
 
     /// Adds empty groups until there are `groups`.

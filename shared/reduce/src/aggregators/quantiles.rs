@@ -6,6 +6,12 @@
 //! builds a histogram of their next 15 bits, so there are at most four passes. "Few" refers to the count over all rows,
 //! never within a shard.
 
+mod interval;
+mod shortfall;
+
+pub(super) use interval::IntervalAggregator;
+pub(super) use shortfall::ShortfallAggregator;
+
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
 use crate::confidence::interval_ranks;
@@ -92,6 +98,17 @@ fn all_bits(values: &[f64]) -> Vec<u64> {
 struct BitRange {
     first: u64,
     free: u32,
+}
+
+impl BitRange {
+    /// Returns a range that holds the sketch's bucket of `x`.
+    fn bucket(x: f64) -> Self {
+        Self { first: bits_of(x) >> sketch::SHIFT << sketch::SHIFT, free: sketch::SHIFT }
+    }
+
+    fn last(self) -> u64 {
+        self.first | ((1 << self.free) - 1)
+    }
 }
 
 /// The values that one pass over the rows finds within a [`BitRange`], and the number of values below that range.
@@ -253,6 +270,26 @@ impl QuantileState {
             window.write(out);
         }
     }
+
+    fn absorb(&mut self, bytes: &mut &[u8], windows_max: u64) -> Option<()> {
+        absorb_count(&mut self.count, bytes)?;
+        if let Some(repr) = take::<Option<SketchRepr>>(bytes)? {
+            self.sketch.get_or_insert_default().merge(&Sketch::from_repr(&repr)?);
+            self.fill_sketch();
+        }
+        self.values.extend(take_words(bytes)?.map(from_ordered_bits));
+        self.bound();
+        let windows = take_count(bytes).filter(|windows| *windows <= windows_max)?;
+        for position in 0..windows as usize {
+            let (first, free) = take::<(u64, u32)>(bytes).filter(|(_, free)| *free <= sketch::SHIFT)?;
+            let range = BitRange { first, free };
+            if position == self.windows.len() {
+                self.windows.push(RankWindow { range, ..RankWindow::default() });
+            }
+            self.windows.get_mut(position).filter(|window| window.range == range)?.absorb(bytes)?;
+        }
+        Some(())
+    }
 }
 
 /// Builds and serializes a quantile state from a sketch of `count` values.
@@ -312,23 +349,7 @@ impl Aggregator for QuantileAggregator {
     }
 
     fn absorb(&self, state: &mut QuantileState, bytes: &mut &[u8]) -> Option<()> {
-        absorb_count(&mut state.count, bytes)?;
-        if let Some(repr) = take::<Option<SketchRepr>>(bytes)? {
-            state.sketch.get_or_insert_default().merge(&Sketch::from_repr(&repr)?);
-            state.fill_sketch();
-        }
-        state.values.extend(take_words(bytes)?.map(from_ordered_bits));
-        state.bound();
-        let windows = take_count(bytes).filter(|windows| *windows <= 2 * self.questions.len() as u64)?;
-        for position in 0..windows as usize {
-            let (first, free) = take::<(u64, u32)>(bytes).filter(|(_, free)| *free <= sketch::SHIFT)?;
-            let range = BitRange { first, free };
-            if position == state.windows.len() {
-                state.windows.push(RankWindow { range, ..RankWindow::default() });
-            }
-            state.windows.get_mut(position).filter(|window| window.range == range)?.absorb(bytes)?;
-        }
-        Some(())
+        state.absorb(bytes, 2 * self.questions.len() as u64)
     }
 
     fn result(&self, state: &QuantileState, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
@@ -372,10 +393,7 @@ impl Aggregator for QuantileAggregator {
     fn next_pass(&self, state: &QuantileState) -> Option<(QuantileState, bool)> {
         let sketch = state.whole_sketch().filter(|sketch| self.exact && !sketch.has_nan());
         let narrow = |rank: u64| match &sketch {
-            Some(sketch) => {
-                let free = sketch::SHIFT;
-                sketch.at_rank(rank).map(|(near, _)| BitRange { first: bits_of(near) >> free << free, free })
-            }
+            Some(sketch) => sketch.at_rank(rank).map(|(near, _)| BitRange::bucket(near)),
             None => state.narrow(rank),
         };
         let all_ranks = self.questions.iter().flat_map(|question| ranks(*question, state.count).0);

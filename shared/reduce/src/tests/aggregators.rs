@@ -45,8 +45,9 @@ proptest! {
         order in proptest::collection::vec(any::<u64>(), 1..24),
         travel in any::<bool>(),
     ) {
-        let whole = reduced(NUMERIC, &blocks);
-        let split = merged(NUMERIC, &blocks, &cuts, &order, travel);
+        let reductions = format!("{NUMERIC},skewness,kurtosis,shortfall(0.7),interval(0.6)");
+        let whole = reduced(&reductions, &blocks);
+        let split = merged(&reductions, &blocks, &cuts, &order, travel);
         prop_assert_eq!(whole.to_bytes(), split.to_bytes());
         prop_assert_eq!(format!("{:?}", whole.finish(7, 1)), format!("{:?}", split.finish(7, 1)));
     }

@@ -5,6 +5,7 @@ mod exact;
 mod moments;
 mod natural;
 mod partials;
+mod tails;
 mod values;
 
 use super::{ReducerSet, parse_reductions};

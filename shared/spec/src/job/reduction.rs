@@ -149,6 +149,31 @@ pub enum Reduction {
         #[serde(default)]
         method: QuantileMethod,
     },
+    /// Sample skewness, adjusted for bias.
+    Skewness,
+    /// Sample excess kurtosis, adjusted for bias.
+    Kurtosis,
+    /// Expected shortfall: the mean of the values beyond the quantile of this probability. Rows may be read several times.
+    Shortfall(f64),
+    /// The shortest interval that holds a share of the values. Rows may be read up to four times.
+    Interval {
+        /// The share, from 0 to 1.
+        p: f64,
+        /// The end that is the result; by default both, as an object.
+        #[serde(default)]
+        end: Option<IntervalEnd>,
+    },
+}
+
+/// One end of an interval.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum IntervalEnd {
+    /// The lower end.
+    Low,
+    /// The upper end.
+    High,
 }
 
 impl Reduction {
