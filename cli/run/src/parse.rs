@@ -10,6 +10,7 @@ use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Axis, ColumnType, Correlation, Draw, Scalar};
 use quipu_spec::lookup::{LookupJoin, LookupKey};
+use quipu_spec::query::Query;
 use quipu_spec::query::QueryFormula;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -313,14 +314,25 @@ pub fn column_type(text: &str) -> Result<ColumnType, ValueError> {
 
 /// Parses a lookup: `rate=rates.csv:currency`.
 pub fn lookup(text: &str) -> Result<(String, PathBuf, LookupJoin), ValueError> {
-    let parts = text.split_once('=').and_then(|(name, rest)| Some((name, rest.split_once(':')?)));
-    let (name, (file, keys)) = parts.ok_or(LOOKUP_USAGE)?;
+    let (name, rest) = text.split_once('=').ok_or(LOOKUP_USAGE)?;
+    let (file, keys) = rest.split_once(':').unwrap_or((rest, ""));
     Ok((name.trim().to_owned(), file.into(), lookup_keys(keys)?))
+}
+
+/// Refuses a lookup without a key, unless it is the table of an empirical distribution.
+pub(crate) fn check_lookup_keys(query: &Query) -> Result<(), Failure> {
+    let is_drawn = |name: &str| query.draws.iter().filter_map(Draw::empirical).any(|(lookup, _)| lookup == name);
+    let lacking =
+        query.lookups.iter().find(|(name, own)| own.keys.is_empty() && own.as_of.is_none() && !is_drawn(name));
+    lacking.map_or(Ok(()), |(name, _)| Err(Failure::usage(format!("the lookup {name} has no key; {LOOKUP_USAGE}"))))
 }
 
 /// Parses the keys of a lookup: `currency,since<=day`.
 pub fn lookup_keys(keys: &str) -> Result<LookupJoin, ValueError> {
     let mut join = LookupJoin::default();
+    if keys.is_empty() {
+        return Ok(join);
+    }
     for key in quipu_calc::reduce::split_list(keys).map_err(|_| LOOKUP_USAGE)?.into_iter().map(LookupKey::parse) {
         let (from, to) = match (key.column.strip_suffix('<'), key.column.split_once("..")) {
             (Some(from), _) => (from, None),

@@ -155,6 +155,7 @@ impl Session {
         options: &PlanOptions,
         is_verbose: bool,
     ) -> Result<PreparedJob, Failure> {
+        crate::parse::check_lookup_keys(query)?;
         let mut planner = self.planner.clone();
         planner.opener.observer = Arc::new(PlanReport { ui: self.ui.clone(), is_verbose });
         let job = self.signals.interruptible(planner.prepare(query, options)).await?;

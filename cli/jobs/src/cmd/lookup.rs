@@ -20,6 +20,7 @@ pub(crate) struct LookupArgs {
     /// rate=rates.csv:code=currency,year   by several; COLUMN=FORMULA where the row's value has another name
     /// rate=rates.csv:currency,since<=day  as of: the greatest `since` that is not above `day`
     /// band=tax.csv:from..to=income        the range that holds `income`; an empty `to` is unbounded
+    /// past=history.csv                    without a key, for --draw 'x=empirical(past.days)'
     ///
     /// If the table has only one non-key column, NAME alone is that column.
     #[arg(long = "lookup", value_name = "NAME=FILE:KEY,..", value_parser = parse::lookup, verbatim_doc_comment)]

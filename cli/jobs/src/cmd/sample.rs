@@ -52,10 +52,12 @@ pub struct SampleJob {
     ///
     /// NAME=uniform(A,B)             floats from A up to B
     /// NAME=normal(MEAN,SD)          NAME=student(DF)
-    /// NAME=lognormal(MEAN,SD)       of the logarithm
+    /// NAME=lognormal(MU,SIGMA)      mean and deviation of the logarithm
     /// NAME=exponential(RATE)        NAME=weibull(SHAPE,SCALE)
     /// NAME=gamma(SHAPE,SCALE)       NAME=beta(A,B)
     /// NAME=triangular(LO,MODE,HI)   NAME=pert(LO,MODE,HI)
+    /// NAME=gumbel(LOCATION,SCALE)   NAME=pareto(SHAPE,SCALE)
+    /// NAME=loguniform(A,B)          NAME=empirical(LOOKUP.COLUMN)
     /// NAME=integer(LO,HI)           integers, both ends included
     /// NAME=poisson(MEAN)            NAME=binomial(N,P)
     /// NAME=geometric(P)             trials up to the first success
@@ -66,6 +68,9 @@ pub struct SampleJob {
     ///
     /// Except in choice, parameters and bounds can be formulas of other draws, axes and -v variables, as in
     /// x=normal(m, 0.1 * m). In a real-valued parameter, / divides as floats: bernoulli(1/6).
+    ///
+    /// Named parameters describe the variable itself: gumbel(mean=1500,sd=350), lognormal(p5=10,p95=80).
+    /// A formula may surround one distribution: x=10 + 2 * student(5).
     #[arg(long = "draw", value_name = "DRAW", required = true, value_parser = parse::draw, verbatim_doc_comment)]
     draws: Vec<Draw>,
 

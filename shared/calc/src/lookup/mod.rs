@@ -4,6 +4,7 @@
 mod index;
 mod key_map;
 mod keys;
+mod sorted;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,7 @@ mod window_values;
 
 pub(crate) use index::{IndexNeeds, LookupIndex};
 pub(crate) use keys::{LookupKeyType, converted_keys, has_aliases};
+pub(crate) use sorted::numeric_column;
 pub use window_values::WindowValues;
 
 use crate::error::{CompileError, RunError, StepError};
@@ -52,12 +54,16 @@ pub struct LoadedLookup {
     /// A lock that is held while the index is built, so that other shards wait instead of building it again.
     building: Mutex<()>,
     index: Arc<KeptIndex>,
+    columns: Arc<sorted::KeptColumns>,
     /// If the lookup holds the values of window functions, the errors of the rows whose window arguments failed, in row
     /// order.
     pub(crate) failures: Arc<[RowError]>,
     /// The values of window functions, which take the place of the table and its index.
     pub(crate) window_values: Option<Arc<WindowValues>>,
 }
+
+/// Reads a lookup's table, and charges the given memory for it.
+type ReadTable<'a, T> = &'a dyn Fn(Source, &Arc<RunMemory>) -> Result<T, StepError>;
 
 /// A cached index. It is charged to the run memory, evicted when other runs need that memory, and rebuilt on demand.
 #[derive(Debug, Default)]
@@ -82,6 +88,7 @@ impl LoadedLookup {
             bytes: Some(bytes),
             building: Mutex::default(),
             index: Arc::default(),
+            columns: Arc::default(),
             failures: Arc::default(),
             window_values: None,
         }
@@ -121,42 +128,53 @@ impl LoadedLookup {
     /// # Errors
     /// A cell does not fit its type, two rows have the same key, or the index takes more than `bytes_max`.
     pub fn check(&self, name: &str, bytes_max: u64) -> Result<(), CompileError> {
-        self.build_apart(None, bytes_max, &RunControl::default()).map(drop).map_err(|error| match error {
+        let control = RunControl::default();
+        self.read_apart(bytes_max, &|source, memory| {
+            LookupIndex::build(&self.lookup, source, None, bytes_max, memory, &control)
+        })
+        .map(drop)
+        .map_err(|error| match error {
             RunError::Lookup(error) => lookup_error(name, &error),
             error => lookup_error(name, &refused(error)),
         })
     }
 
-    /// Builds the index under a separate memory budget, instead of charging a run's memory.
-    fn build_apart(
+    /// Reads the table for a shard. A table that is read in place is not charged to the shard's `memory`.
+    fn read_for_run<T>(
         &self,
-        needs: Option<&IndexNeeds>,
+        name: &str,
         bytes_max: u64,
-        control: &RunControl,
-    ) -> Result<LookupIndex, RunError> {
+        memory: &Arc<RunMemory>,
+        read: ReadTable<'_, T>,
+    ) -> Result<T, StepError> {
+        let built = match self.bytes {
+            Some(_) => self.read(memory, read),
+            None => self.read_apart(bytes_max, read).map_err(StepError::Run),
+        };
+        built.map_err(|error| match error {
+            StepError::Run(RunError::Lookup(error)) => RunError::Lookup(lookup_error(name, &error)).into(),
+            error => error,
+        })
+    }
+
+    /// Reads the table under a separate memory budget, instead of charging a run's memory.
+    fn read_apart<T>(&self, bytes_max: u64, read: ReadTable<'_, T>) -> Result<T, RunError> {
         // The budget is twice `bytes_max`, to leave memory for the data that is being decoded.
         let memory = RunMemory::new(ByteBudget::new(LIMIT, bytes_max.saturating_mul(2)));
-        self.build(needs, bytes_max, &memory, control).map_err(|error| match error {
+        self.read(&memory, read).map_err(|error| match error {
             StepError::Run(error) => error,
             StepError::Memory(_) => RunError::Lookup(too_large(bytes_max)),
         })
     }
 
-    fn build(
-        &self,
-        needs: Option<&IndexNeeds>,
-        bytes_max: u64,
-        memory: &Arc<RunMemory>,
-        control: &RunControl,
-    ) -> Result<LookupIndex, StepError> {
-        let build = |source| LookupIndex::build(&self.lookup, source, needs, bytes_max, memory, control);
+    fn read<T>(&self, memory: &Arc<RunMemory>, read: ReadTable<'_, T>) -> Result<T, StepError> {
         if let Some(bytes) = &self.bytes {
-            return build(Source::bytes(bytes.clone()));
+            return read(Source::bytes(bytes.clone()), memory);
         }
         let path = self.lookup.table.path.as_deref().unwrap_or_default();
         let unreadable = |error: io::Error| RunError::Lookup(table::unreadable(format!("{path}: {error}")));
         let file = File::open(path).map_err(unreadable)?;
-        let built = build(file.try_clone().and_then(Source::file).map_err(unreadable)?);
+        let built = read(file.try_clone().and_then(Source::file).map_err(unreadable)?, memory);
         if identity(&file.metadata().map_err(unreadable)?) != self.lookup.table.digest {
             return Err(RunError::from_file_error(path, quipu_table::TableError::Changed).into());
         }
@@ -182,13 +200,8 @@ impl LoadedLookup {
                 return Ok(Arc::clone(self.index.0.lock().insert(index)));
             }
         }
-        let built = match self.bytes {
-            Some(_) => self.build(Some(&needs), bytes_max, memory, control),
-            None => self.build_apart(Some(&needs), bytes_max, control).map_err(StepError::Run),
-        };
-        let index = Arc::new(built.map_err(|error| match error {
-            StepError::Run(RunError::Lookup(error)) => RunError::Lookup(lookup_error(name, &error)).into(),
-            error => error,
+        let index = Arc::new(self.read_for_run(name, bytes_max, memory, &|source, memory| {
+            LookupIndex::build(&self.lookup, source, Some(&needs), bytes_max, memory, control)
         })?);
         *self.index.0.lock() = Some(Arc::clone(&index));
         memory.keep(&self.index);

@@ -17,7 +17,7 @@ use crate::estimates::as_computed;
 use crate::names::{name_table, text_views};
 use crate::result_list::with_complete_groups;
 use crate::row_number::reads_row_number;
-use quipu_engine::source::{RowSource, SampleSource, SweepSource, SweptSample};
+use quipu_engine::source::{EmpiricalColumn, RowSource, SampleSource, SweepSource, SweptSample};
 use quipu_engine::{FormulaFacts, Plan};
 use quipu_formula::FormulaType;
 use quipu_formula::{Definitions, Formula, FormulaLimits, Symbols};
@@ -127,6 +127,8 @@ pub struct JobProgram {
     /// The steps that turn a sample's generated columns into its final draws, in execution order. Each comes with the
     /// index of the column that it replaces.
     pub(super) draw_steps: Vec<(usize, DrawStep)>,
+    /// The columns of the empirical distributions, whose values each shard binds.
+    pub(super) empirical: Vec<Arc<EmpiricalColumn>>,
     /// Warnings about the draws.
     pub(super) draw_notes: Vec<String>,
     /// The columns of a block, in order.
@@ -212,6 +214,7 @@ impl JobProgram {
             unused: Vec::new(),
             source: None,
             draw_steps: Vec::new(),
+            empirical: Vec::new(),
             draw_notes: Vec::new(),
             columns: Vec::new(),
             wanted: Vec::new(),
@@ -281,6 +284,7 @@ impl JobProgram {
                 job.take_formulas(formula, name, condition.as_deref(), tier)?;
             }
         }
+        job.take_empirical_columns()?;
         job.take_output()?;
         if let Some(mut formulas) = job.formulas.take() {
             formulas.guard = formulas.guard(&job, tier).map(Arc::new);
@@ -554,7 +558,7 @@ impl JobProgram {
     }
 
     /// Returns the types of the computed output columns, in order.
-    pub(crate) fn computed_types(&self) -> Vec<FormulaType> {
+    pub fn computed_types(&self) -> Vec<FormulaType> {
         let types = |set: &FormulaSet| self.layout.formulas().map(|index| set.formulas[index].value_type()).collect();
         self.formulas.as_ref().map(types).unwrap_or_default()
     }

@@ -2,7 +2,7 @@
 
 use super::compile::refuse;
 use super::{CompileError, JobProgram, RunControl};
-use quipu_engine::source::{DependentSampler, SampleSource};
+use quipu_engine::source::{DependentSampler, NamedParameters, SampleSource};
 use quipu_engine::{Engine, Plan};
 use quipu_formula::{
     Definitions, Evaluator, Formula, FormulaError, FormulaLimits, FormulaType, Symbols, call_sites, parse_literal,
@@ -72,7 +72,47 @@ pub(super) struct DependentDraw {
     sampler: DependentSampler,
     /// The evaluation plans of the parameters that are not constant.
     plans: Vec<Arc<Plan>>,
+    /// The conversion of named parameters, if one of them is not constant.
+    named: Option<RowConversion>,
     pub(super) notes: Vec<String>,
+}
+
+/// Converts named parameters to positional ones for each row.
+#[derive(Debug)]
+struct RowConversion {
+    named: NamedParameters,
+    /// The value of each named parameter that is constant.
+    constants: Vec<Option<Scalar>>,
+}
+
+impl RowConversion {
+    /// Returns `varying` with the positional parameters in place of the named ones, and the valid rows that have none.
+    fn apply(&self, varying: &[Values], states: &[RowState]) -> (Vec<Values>, Vec<(usize, String)>) {
+        let indexes = Vec::from_iter((0..self.constants.len()).filter(|index| self.constants[*index].is_none()));
+        let mut given = Vec::from_iter(self.constants.iter().map(|value| value.clone().unwrap_or(Scalar::Empty)));
+        let (mut columns, mut failures) = (vec![vec![0.0; states.len()]; given.len()], Vec::new());
+        let (mut converted, mut outcome) = (Vec::new(), Ok(()));
+        for row in (0..states.len()).filter(|row| states[*row] == RowState::Valid) {
+            let mut has_changed = converted.is_empty();
+            for (index, values) in indexes.iter().zip(varying) {
+                let value = values.column.get(row);
+                has_changed |= value != given[*index];
+                given[*index] = value;
+            }
+            if has_changed {
+                converted.clone_from(&given);
+                outcome = self.named.convert(&mut converted);
+            }
+            failures.extend(outcome.as_ref().err().map(|error| (row, error.to_string())));
+            for (column, value) in columns.iter_mut().zip(&converted) {
+                if let Scalar::Float(x) = value {
+                    column[row] = *x;
+                }
+            }
+        }
+        let values = |floats| Values { column: Column::Float(floats), states: states.to_vec(), ..Values::default() };
+        (columns.into_iter().map(values).chain(varying[indexes.len()..].iter().cloned()).collect(), failures)
+    }
 }
 
 impl<'a> ParameterParser<'a> {
@@ -199,9 +239,27 @@ impl ParsedDraw {
             }
             constants.push(constant);
         }
+        let named = self.convert_names(&mut constants)?;
         let sampler = DependentSampler::new(&self.label, &self.dependent, &constants, is_correlated)
             .map_err(|error| refuse(Code::BadDraw)(&error))?;
-        Ok(DependentDraw { label: self.label.clone(), sampler, plans, notes })
+        Ok(DependentDraw { label: self.label.clone(), sampler, plans, named, notes })
+    }
+
+    /// Converts named parameters in place if they are constant. Otherwise marks them all as varying, and returns their
+    /// conversion.
+    fn convert_names(&self, constants: &mut [Option<Scalar>]) -> Result<Option<RowConversion>, CompileError> {
+        let DependentDistribution { family, names, .. } = &self.dependent;
+        if names.is_empty() {
+            return Ok(None);
+        }
+        let named = NamedParameters::new(*family, names).map_err(|error| self.error(&error))?;
+        let given = Vec::from_iter(constants.iter_mut().take(names.len()).map(Option::take));
+        let Some(mut values) = given.iter().cloned().collect::<Option<Vec<_>>>() else {
+            return Ok(Some(RowConversion { named, constants: given }));
+        };
+        named.convert(&mut values).map_err(|error| self.error(&error))?;
+        constants.iter_mut().zip(values).for_each(|(constant, value)| *constant = Some(value));
+        Ok(None)
     }
 }
 
@@ -217,7 +275,8 @@ impl DependentDraw {
     }
 
     fn cost_ns(&self) -> f64 {
-        self.sampler.cost_ns() + self.plans.iter().map(|plan| plan.cost_ns()).sum::<f64>()
+        let conversion = self.named.as_ref().map_or(0.0, |conversion| conversion.named.cost_ns());
+        self.sampler.cost_ns() + conversion + self.plans.iter().map(|plan| plan.cost_ns()).sum::<f64>()
     }
 }
 
@@ -276,9 +335,13 @@ impl DrawRun {
                 *state = if *state == RowState::Valid && *own != RowState::Valid { RowState::Null } else { *state };
             }
         }
+        let (converted, impossible) =
+            self.draw.named.as_ref().map(|named| named.apply(&self.parameters, &out.states)).unzip();
+        impossible.iter().flatten().for_each(|(row, _)| out.states[*row] = failed);
         let failures;
-        (out.column, failures) = self.draw.sampler.draw(variates, &self.parameters, &out.states);
-        for (row, problem) in failures {
+        (out.column, failures) =
+            self.draw.sampler.draw(variates, converted.as_ref().unwrap_or(&self.parameters), &out.states);
+        for (row, problem) in impossible.into_iter().flatten().chain(failures) {
             out.states[row] = failed;
             out.errors.push(RowError::new(block.first_row + row as u64, Code::ArgumentOutOfRange, labelled(&problem)));
         }

@@ -69,8 +69,10 @@ impl JobProgram {
         indexed_draws(self.spec()).into_iter().map(|(draw, count)| (draw.name.as_str(), count)).collect()
     }
 
-    /// Lets the formulas that are parsed from now on read the elements of the indexed draws of `source`.
+    /// Lets the formulas that are parsed from now on read the elements of the indexed draws of `source`, and
+    /// records its empirical distributions.
     pub(super) fn take_elements(&mut self, source: &SampleSource) {
+        self.empirical.extend(source.empirical_columns());
         let elements = source.elements();
         if !elements.is_empty() {
             let mut table = self.definitions.name_table().clone();

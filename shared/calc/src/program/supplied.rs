@@ -12,10 +12,10 @@ use super::{CompileError, JobProgram, RunControl};
 use crate::error::{RunError, StepError};
 use crate::lookup::{
     JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, LookupKeyType, WindowValues, check_keys, check_size,
-    converted_keys, has_aliases, lookup_error,
+    converted_keys, has_aliases, lookup_error, numeric_column,
 };
 use crate::row_number::{ROW_NUMBER, has_window_values, reads_row_number};
-use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
+use quipu_engine::source::{EmpiricalValues, ROWS_MAX, RowSource, SampleSource};
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_reduce::column_of_values;
@@ -252,16 +252,42 @@ impl Supplied {
     }
 }
 
+impl JobProgram {
+    /// Adds the empirical distributions among the supplied values to the job's, and checks the columns of all.
+    pub(super) fn take_empirical_columns(&mut self) -> Result<(), CompileError> {
+        for supplied in self.formulas.iter().flat_map(|set| &set.formulas).flat_map(|formula| &formula.supplied) {
+            if let Supplier::Draw(source) = &supplied.source {
+                self.empirical.extend(source.empirical_columns());
+            }
+        }
+        self.empirical.iter().try_for_each(|own| {
+            let (name, column) = (&own.lookup, &own.column);
+            let lookup = self.spec.lookups.get(name).ok_or_else(|| {
+                refuse(Code::BadDraw)(&format!(
+                    "empirical({name:.80}.{column:.80}) needs a lookup, as in --lookup {name:.80}=FILE"
+                ))
+            })?;
+            numeric_column(&lookup.table.schema, column).map(drop).map_err(|error| lookup_error(name, &error))
+        })
+    }
+}
+
 /// The source of a lookup's values in a shard.
 enum ShardLookup {
     Table(Arc<LookupIndex>),
-    Window { values: Arc<WindowValues>, _charge: Charge },
+    Window {
+        values: Arc<WindowValues>,
+        _charge: Charge,
+    },
+    /// A table from which values are only drawn.
+    Unindexed,
 }
 
 /// The per-shard state of a job's lookups and draws.
 pub(super) struct SupplyRun {
     lookups: Vec<ShardLookup>,
     failures: Vec<Arc<[RowError]>>,
+    _empirical: Vec<Arc<EmpiricalValues>>,
     /// The state of each dependent draw by its index, created on first use.
     draws: HashMap<usize, DrawRun>,
     memory: Arc<RunMemory>,
@@ -281,10 +307,25 @@ impl SupplyRun {
         }
         let bytes_max = job.limits.effective().lookup_bytes_max;
         let (mut lookups, mut bytes) = (Vec::with_capacity(loaded.len()), 0);
+        let mut empirical = Vec::new();
         let read = job.formulas.as_ref().map(|formulas| formulas.looked_up(loaded.len())).unwrap_or_default();
         for ((name, lookup), read) in job.spec.lookups.keys().zip(loaded).zip(read) {
             if let Some(values) = lookup.window_values.clone() {
                 lookups.push(ShardLookup::Window { _charge: memory.charge(values.memory_bytes())?, values });
+                continue;
+            }
+            let mut is_drawn = false;
+            for own in job.empirical.iter().filter(|own| own.lookup == *name) {
+                let values = own.bind(lookup.sorted((name, &own.column), bytes_max, memory, control)?);
+                if !empirical.iter().any(|known| Arc::ptr_eq(known, &values)) {
+                    bytes += values.memory_bytes();
+                    check_size(bytes, bytes_max).map_err(RunError::Lookup)?;
+                    empirical.push(values);
+                }
+                is_drawn = true;
+            }
+            if read.aliased.is_none() && (is_drawn || lookup.lookup().join.compared().next().is_none()) {
+                lookups.push(ShardLookup::Unindexed);
                 continue;
             }
             let index = lookup.index(name, read, bytes_max, memory, control)?;
@@ -293,7 +334,14 @@ impl SupplyRun {
             lookups.push(ShardLookup::Table(index));
         }
         let failures = loaded.iter().map(|lookup| Arc::clone(&lookup.failures)).collect();
-        Ok(Self { lookups, failures, draws: HashMap::new(), memory: Arc::clone(memory), control: Arc::clone(control) })
+        Ok(Self {
+            lookups,
+            failures,
+            _empirical: empirical,
+            draws: HashMap::new(),
+            memory: Arc::clone(memory),
+            control: Arc::clone(control),
+        })
     }
 
     /// Fills the valid rows of `out` with the supplied values. `read` has the columns of [`Supplied::reads`]. If
@@ -334,6 +382,7 @@ impl SupplyRun {
             Supplier::Cell { lookup, column } => match &self.lookups[*lookup] {
                 ShardLookup::Table(index) => index.gather(*column, read, out),
                 ShardLookup::Window { values, .. } => values.fill(*column, read.first_row, offsets, out),
+                ShardLookup::Unindexed => unreachable!("a lookup that a formula reads is indexed"),
             },
             Supplier::Null => {
                 let valid = out.states.iter_mut().filter(|state| **state == RowState::Valid);

@@ -51,7 +51,8 @@ impl LocalTable {
             *condition = None;
         }
         // Skip lookups with `--on-missing error`, because for those the job itself reports missing keys.
-        for (name, lookup) in spec.lookups.iter().filter(|(_, lookup)| lookup.join.missing == OnMissing::Null) {
+        let joined = spec.lookups.iter().filter(|(_, lookup)| lookup.join.compared().next().is_some());
+        for (name, lookup) in joined.filter(|(_, lookup)| lookup.join.missing == OnMissing::Null) {
             let aggregate = |reduction, formula, result| Aggregate {
                 reduction,
                 of: Some(formula),

@@ -120,6 +120,8 @@ pub(super) enum DistributionError {
     UnlikelyBounds,
     #[error("the bounds are too close to each other; a uniform distribution between them is as good")]
     NarrowBounds,
+    #[error("an empirical distribution cannot be truncated; filter its table")]
+    TruncatedEmpirical,
     #[error(transparent)]
     List(#[from] ValueListError),
 }

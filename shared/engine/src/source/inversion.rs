@@ -130,6 +130,9 @@ impl Inversion {
             D::LogNormal(mean, sd) => Function1::Exp.apply(mean + sd * x),
             D::Exponential(rate) => x / rate,
             D::Weibull(shape, scale) => scale * Function2::Pow.apply(x, 1.0 / shape),
+            D::Gumbel(location, scale) => location - scale * ln(-ln(x.max(PROBABILITY_MIN))),
+            D::Pareto(shape, scale) => scale * Function1::Exp.apply(-Function1::Log1p.apply(-x) / shape),
+            D::LogUniform(a, b) => Function1::Exp.apply(ln(a) + (ln(b) - ln(a)) * x).clamp(a, b),
             D::Triangular(lo, mode, hi) if x * (hi - lo) < mode - lo => lo + (x * (hi - lo) * (mode - lo)).sqrt(),
             D::Triangular(lo, mode, hi) => hi - ((1.0 - x) * (hi - lo) * (hi - mode)).sqrt(),
             D::Pert(lo, mode, hi) => {
@@ -152,7 +155,9 @@ impl Inversion {
                 });
                 return DrawNumber::Int(passed.count() as i64);
             }
-            D::Choice(_) | D::Dependent(_) => unreachable!("choices and dependent distributions are not inverted"),
+            D::Choice(_) | D::Empirical { .. } | D::Dependent(_) => {
+                unreachable!("choices and dependent distributions are not inverted")
+            }
         })
     }
 
@@ -223,6 +228,10 @@ fn pert_shapes(lo: f64, mode: f64, hi: f64) -> [f64; 2] {
     [mode - lo, hi - mode].map(|side| 1.0 + 4.0 * side / (hi - lo))
 }
 
+fn ln(x: f64) -> f64 {
+    Function1::Ln.apply(x)
+}
+
 /// Returns the cumulative probability at `at`, which must be an integer for a distribution of ints.
 fn cdf(distribution: &Distribution, at: f64) -> f64 {
     use {Distribution as D, DistributionFamily as F, Function1 as F1};
@@ -234,6 +243,9 @@ fn cdf(distribution: &Distribution, at: f64) -> f64 {
         D::LogNormal(mean, sd) => F1::NormCdf.apply((F1::Ln.apply(higher(at, 0.0)) - mean) / sd),
         D::Exponential(rate) => -F1::Expm1.apply(-at * rate),
         D::Weibull(shape, scale) => -F1::Expm1.apply(-Function2::Pow.apply(higher(at, 0.0) / scale, shape)),
+        D::Gumbel(location, scale) => F1::Exp.apply(-F1::Exp.apply((location - at) / scale)),
+        D::Pareto(shape, scale) => -F1::Expm1.apply(shape * ln(scale / higher(at, scale))),
+        D::LogUniform(a, b) => (ln(higher(at, a)) - ln(a)) / (ln(b) - ln(a)),
         D::Triangular(lo, ..) if at <= lo => 0.0,
         D::Triangular(.., hi) if at >= hi => 1.0,
         D::Triangular(lo, mode, hi) if at < mode => square(at - lo) / (hi - lo) / (mode - lo),
@@ -252,7 +264,9 @@ fn cdf(distribution: &Distribution, at: f64) -> f64 {
         D::Discrete(ref weights) => {
             weights.iter().take((at + 1.0) as usize).fold(0.0, |sum, weight| sum + weight) / weights.iter().sum::<f64>()
         }
-        D::Bernoulli(_) | D::Choice(_) | D::Dependent(_) => unreachable!("this distribution cannot be truncated"),
+        D::Bernoulli(_) | D::Choice(_) | D::Empirical { .. } | D::Dependent(_) => {
+            unreachable!("this distribution cannot be truncated")
+        }
     };
     probability.clamp(0.0, 1.0)
 }

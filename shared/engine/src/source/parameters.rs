@@ -89,6 +89,9 @@ fn signature(family: DrawFamily) -> (Option<usize>, &'static str) {
         F::Beta => (Some(2), "two shapes, as in beta(2,5)"),
         F::Gamma => (Some(2), "a shape and a scale, as in gamma(2,1)"),
         F::Weibull => (Some(2), "a shape and a scale, as in weibull(1.5,1)"),
+        F::Gumbel => (Some(2), "a location and a scale, as in gumbel(0,1)"),
+        F::Pareto => (Some(2), "a shape and a scale, as in pareto(3,1)"),
+        F::LogUniform => (Some(2), "a lower and an upper bound, as in loguniform(0.01,100)"),
         F::Student => (Some(1), "degrees of freedom, as in student(5)"),
         F::Bernoulli => (Some(1), "a probability, as in bernoulli(0.5)"),
         F::Integer => (Some(2), "the least and the greatest integer, as in integer(1,6)"),
@@ -107,7 +110,8 @@ pub(super) fn usage(family: DrawFamily) -> DistributionError {
 /// Checks the number of parameters and whether truncation is allowed. Returns the type of the draws.
 pub(super) fn check_signature(dependent: &DependentDistribution) -> Result<ColumnType, DistributionError> {
     let count = dependent.parameters.len();
-    if count == 0 || signature(dependent.family).0.is_some_and(|expected| expected != count) {
+    let has_other_names = ![0, count].contains(&dependent.names.len());
+    if count == 0 || has_other_names || signature(dependent.family).0.is_some_and(|expected| expected != count) {
         return Err(usage(dependent.family));
     }
     if dependent.family == DrawFamily::Bernoulli && dependent.is_truncated() {
@@ -133,6 +137,9 @@ pub(super) fn with_parameters(
         (F::Beta, [a, b]) => D::Beta(a.finite()?, b.finite()?),
         (F::Gamma, [shape, scale]) => D::Gamma(shape.finite()?, scale.finite()?),
         (F::Weibull, [shape, scale]) => D::Weibull(shape.finite()?, scale.finite()?),
+        (F::Gumbel, [location, scale]) => D::Gumbel(location.finite()?, scale.finite()?),
+        (F::Pareto, [shape, scale]) => D::Pareto(shape.finite()?, scale.finite()?),
+        (F::LogUniform, [a, b]) => D::LogUniform(a.finite()?, b.finite()?),
         (F::Student, [df]) => D::Student(df.finite()?),
         (F::Bernoulli, [p]) => D::Bernoulli(p.finite()?),
         (F::Integer, [lo, hi]) => D::Integer(lo.whole()?, hi.whole()?),
@@ -157,6 +164,9 @@ pub(super) fn bounds(
 ) -> Result<Option<(Bounds, Bounds)>, DistributionError> {
     if (lo, hi) == (None, None) {
         return Ok(None);
+    }
+    if matches!(distribution, Distribution::Empirical { .. }) {
+        return Err(DistributionError::TruncatedEmpirical);
     }
     let support = support(distribution).ok_or(DistributionError::NotNumeric)?;
     let asked = Bounds { lo: lo.unwrap_or(f64::NEG_INFINITY), hi: hi.unwrap_or(f64::INFINITY) };
@@ -184,9 +194,9 @@ pub(super) fn bounds(
 /// Returns the only possible value of a distribution whose interval has width 0, and `None` for other distributions.
 #[inline(always)]
 pub(super) fn only_value(distribution: &Distribution) -> Option<f64> {
-    use Distribution::{Pert, Triangular, Uniform};
+    use Distribution::{LogUniform, Pert, Triangular, Uniform};
     match *distribution {
-        Uniform(lo, hi) | Triangular(lo, _, hi) | Pert(lo, _, hi) if lo == hi => Some(lo),
+        Uniform(lo, hi) | LogUniform(lo, hi) | Triangular(lo, _, hi) | Pert(lo, _, hi) if lo == hi => Some(lo),
         _ => None,
     }
 }
@@ -194,8 +204,9 @@ pub(super) fn only_value(distribution: &Distribution) -> Option<f64> {
 /// Returns the least and greatest value of a distribution, or `None` if it cannot be truncated.
 fn support(distribution: &Distribution) -> Option<Bounds> {
     let (lo, hi) = match *distribution {
-        Distribution::Uniform(a, b) => (a, b),
-        Distribution::Normal(..) | Distribution::Student(_) => return Some(Bounds::NONE),
+        Distribution::Uniform(a, b) | Distribution::LogUniform(a, b) => (a, b),
+        Distribution::Pareto(_, scale) => (scale, f64::INFINITY),
+        Distribution::Normal(..) | Distribution::Student(_) | Distribution::Gumbel(..) => return Some(Bounds::NONE),
         Distribution::Exponential(_)
         | Distribution::LogNormal(..)
         | Distribution::Gamma(..)
@@ -212,7 +223,10 @@ fn support(distribution: &Distribution) -> Option<Bounds> {
             let is_drawn = |weight: &f64| *weight > 0.0;
             (weights.iter().position(is_drawn)? as f64, weights.iter().rposition(is_drawn)? as f64)
         }
-        Distribution::Bernoulli(_) | Distribution::Choice(_) | Distribution::Dependent(_) => return None,
+        Distribution::Bernoulli(_)
+        | Distribution::Choice(_)
+        | Distribution::Dependent(_)
+        | Distribution::Empirical { .. } => return None,
     };
     Some(Bounds { lo, hi })
 }
@@ -295,6 +309,19 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, Distribut
             refuse(![shape, scale].into_iter().all(is_above_0), "shape and scale must be above 0")?;
             within_range(is_shape(shape) && *scale < SAFE_SCALE_MAX)
         }
+        Distribution::Gumbel(location, scale) => {
+            refuse(!is_above_0(scale), "the scale must be above 0")?;
+            within_range(location.abs() + scale < SAFE_SCALE_MAX)
+        }
+        Distribution::Pareto(shape, scale) => {
+            refuse(![shape, scale].into_iter().all(is_above_0), "shape and scale must be above 0")?;
+            within_range(*shape >= 0.5 && *scale < SAFE_SCALE_MAX)
+        }
+        Distribution::LogUniform(a, b) => {
+            refuse(!(is_above_0(a) && is_above_0(b) && a <= b), "write two bounds above 0, the lower one first")?;
+            Ok(ColumnType::Float)
+        }
+        Distribution::Empirical { .. } => Ok(ColumnType::Float),
         Distribution::Student(df) => {
             refuse(!is_shape(&(df / 2.0)), "the degrees of freedom must be from 0.1 to 2e9")?;
             Ok(ColumnType::Float)

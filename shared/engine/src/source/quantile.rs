@@ -164,6 +164,18 @@ pub(super) enum Quantile {
         shape: f64,
         scale: f64,
     },
+    Gumbel {
+        location: f64,
+        scale: f64,
+    },
+    Pareto {
+        shape: f64,
+        scale: f64,
+    },
+    LogUniform {
+        a: f64,
+        b: f64,
+    },
     /// The geometric distribution with success probability p. `rate` is -ln(1 - p).
     Geometric {
         rate: f64,
@@ -220,6 +232,9 @@ impl Quantile {
                 Self::Gamma { mean: shape * scale, table: table(LogOdds::gamma(shape)) }
             }
             Distribution::Weibull(shape, scale) => Self::Weibull { shape, scale },
+            Distribution::Gumbel(location, scale) => Self::Gumbel { location, scale },
+            Distribution::Pareto(shape, scale) => Self::Pareto { shape, scale },
+            Distribution::LogUniform(a, b) => Self::LogUniform { a, b },
             Distribution::Student(df) => Self::Student { table: table(LogOdds::beta(0.5, df / 2.0)) },
             Distribution::Poisson(mean) => Self::Steps(Steps::poisson(mean, bounds)),
             Distribution::Binomial { n, p } => Self::Steps(Steps::binomial(n as f64, p, bounds)),
@@ -229,6 +244,7 @@ impl Quantile {
             | Distribution::Bernoulli(_)
             | Distribution::Integer(..)
             | Distribution::Choice(_)
+            | Distribution::Empirical { .. }
             | Distribution::Dependent(_) => return None,
         })
     }
@@ -257,6 +273,12 @@ impl Quantile {
             Self::LogNormal { mean, sd } => normal((ln(x) - mean) / sd),
             Self::Exponential { rate } => exponential(x * rate),
             Self::Weibull { shape, scale } => exponential(Function1::Exp.apply(shape * (ln(x) - ln(*scale)))),
+            Self::Gumbel { location, scale } => {
+                let [above, below] = exponential(Function1::Exp.apply((location - x) / scale));
+                [below, above]
+            }
+            Self::Pareto { shape, scale } => exponential(shape * (ln(x) - ln(*scale))),
+            Self::LogUniform { a, b } => [ln(x) - ln(*a), ln(*b) - ln(x)].map(|part| part / (ln(*b) - ln(*a))),
             Self::Geometric { rate } => exponential(rate * if is_upper { x } else { x - 1.0 }),
             Self::Triangular { lo, mode, hi } => {
                 let width = hi - lo;
@@ -311,6 +333,23 @@ impl Quantile {
                 out.iter_mut().for_each(|ln| *ln /= shape);
                 apply(Function1::Exp, out);
                 out.iter_mut().for_each(|x| *x *= scale);
+            }
+            Self::Gumbel { location, scale } => {
+                exponentials(&Vec::from_iter(tails.iter().map(|tail| Tail { above: !tail.above, ..*tail })), out);
+                apply(Function1::Ln, out);
+                out.iter_mut().for_each(|x| *x = location - scale * *x);
+            }
+            Self::Pareto { shape, scale } => {
+                exponentials(tails, out);
+                out.iter_mut().for_each(|x| *x /= shape);
+                apply(Function1::Exp, out);
+                out.iter_mut().for_each(|x| *x *= scale);
+            }
+            Self::LogUniform { a, b } => {
+                let [lo, hi] = [*a, *b].map(|bound| Function1::Ln.apply(bound));
+                each(tails, out, |tail| lo + (hi - lo) * tail.below());
+                apply(Function1::Exp, out);
+                out.iter_mut().for_each(|x| *x = x.clamp(*a, *b));
             }
             Self::Geometric { rate } => {
                 exponentials(tails, out);

@@ -16,6 +16,7 @@
 //! [`DependentSampler`](super::DependentSampler): standard normal floats, or the words themselves as ints.
 
 use super::correlation::{Mixture, words_of_scores};
+use super::empirical::EmpiricalColumn;
 use super::error::{DistributionError, SourceError};
 use super::indexed::{DrawElements, ELEMENTS_MAX};
 use super::parameters::{DrawNumber, bounds, check, only_value};
@@ -90,6 +91,7 @@ pub(super) enum Sampler {
         span: u64,
     },
     Choice(Column),
+    Empirical(Arc<EmpiricalColumn>),
     Float(Quantile, Option<Truncation>),
     /// A distribution of integers.
     Int(Quantile, Option<Truncation>),
@@ -142,6 +144,7 @@ impl Sampler {
             (Distribution::Exponential(rate), None) => Self::Exponential { rate: *rate },
             (Distribution::Bernoulli(p), _) => Self::Bernoulli { p: *p },
             (Distribution::Choice(values), _) => Self::Choice(list_column(values, ty)),
+            (Distribution::Empirical { lookup, column }, _) => Self::Empirical(EmpiricalColumn::new(lookup, column)),
             (distribution, kept) => {
                 let Some(quantile) = quantile(distribution, kept.map_or(Bounds::NONE, |(kept, _)| kept)) else {
                     unreachable!("every remaining distribution has a quantile function");
@@ -153,6 +156,10 @@ impl Sampler {
                 if ty == ColumnType::Int { Self::Int(quantile, truncation) } else { Self::Float(quantile, truncation) }
             }
         })
+    }
+
+    pub(super) fn empirical_column(&self) -> Option<Arc<EmpiricalColumn>> {
+        if let Self::Empirical(column) = self { Some(Arc::clone(column)) } else { None }
     }
 
     /// Converts one random word to a draw. Supports only truncated distributions and distributions that have a
@@ -169,7 +176,11 @@ impl Sampler {
                 // number. No row number is available here, so pass the word itself instead.
                 return DrawNumber::Int(lo.wrapping_add(below(Stream::new(0, ""), *span, word, word) as i64));
             }
-            Self::Normal { .. } | Self::Exponential { .. } | Self::Bernoulli { .. } | Self::Choice(_) => {
+            Self::Normal { .. }
+            | Self::Exponential { .. }
+            | Self::Bernoulli { .. }
+            | Self::Choice(_)
+            | Self::Empirical(_) => {
                 unreachable!("`Inversion` handles these distributions")
             }
         }
@@ -331,6 +342,11 @@ impl SampleSource {
         Ok(self)
     }
 
+    /// Returns the columns of the empirical distributions. Each must be bound before rows are drawn.
+    pub fn empirical_columns(&self) -> impl Iterator<Item = Arc<EmpiricalColumn>> {
+        self.draws.iter().filter_map(|draw| draw.sampler.empirical_column())
+    }
+
     /// Returns the names of the variables whose latent values the copula computes as a combination of several
     /// independent normal variables. The names are in alphabetical order.
     pub fn mixed_variables(&self) -> Vec<&str> {
@@ -418,6 +434,7 @@ fn fill(sampler: &Sampler, stream: Stream, words: Words<'_>, len: usize, column:
         Sampler::Integer { lo, span } => {
             each(words, len, ints(column), |i, word| lo.wrapping_add(below(stream, *span, i, word) as i64));
         }
+        Sampler::Empirical(table) => choose(stream, words, len, floats(column), &table.values().sorted),
         Sampler::Choice(Column::Int(values)) => choose(stream, words, len, ints(column), values),
         Sampler::Choice(Column::Float(values)) => choose(stream, words, len, floats(column), values),
         Sampler::Choice(Column::Boolean(values)) => choose(stream, words, len, booleans(column), values),

@@ -13,6 +13,10 @@ pub struct DependentDistribution {
     pub family: DrawFamily,
     /// One formula for each parameter, in the order of the distribution with fixed parameters.
     pub parameters: Vec<String>,
+    /// If given, what the parameters are instead: `mean` and `sd` of the variable, or two percentiles such as `p5` and
+    /// `p95`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
     /// The formula of the lower bound, if the distribution is truncated below.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lo: Option<String>,
@@ -36,7 +40,10 @@ impl DependentDistribution {
 /// Formats the distribution in the syntax of `--draw`.
 impl fmt::Display for DependentDistribution {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, parameters) = (self.family.name(), self.parameters.join(","));
+        let named =
+            Vec::from_iter(self.names.iter().zip(&self.parameters).map(|(name, text)| format!("{name}={text}")));
+        let (name, parameters) =
+            (self.family.name(), if named.is_empty() { &self.parameters } else { &named }.join(","));
         if !self.is_truncated() {
             return write!(f, "{name}({parameters})");
         }
@@ -54,7 +61,7 @@ pub enum DrawFamily {
     Uniform,
     /// `normal(mean,sd)`
     Normal,
-    /// `lognormal(mean,sd)`
+    /// `lognormal(mu,sigma)`
     LogNormal,
     /// `exponential(rate)`
     Exponential,
@@ -82,11 +89,17 @@ pub enum DrawFamily {
     Geometric,
     /// `discrete(w0,w1,..)`
     Discrete,
+    /// `gumbel(location,scale)`
+    Gumbel,
+    /// `pareto(shape,scale)`
+    Pareto,
+    /// `loguniform(a,b)`
+    LogUniform,
 }
 
 impl DrawFamily {
     /// Every family.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 19] = [
         Self::Uniform,
         Self::Normal,
         Self::LogNormal,
@@ -103,6 +116,9 @@ impl DrawFamily {
         Self::Binomial,
         Self::Geometric,
         Self::Discrete,
+        Self::Gumbel,
+        Self::Pareto,
+        Self::LogUniform,
     ];
 
     /// Returns the family's name in `--draw` and in JSON.
@@ -124,6 +140,9 @@ impl DrawFamily {
             Self::Binomial => "binomial",
             Self::Geometric => "geometric",
             Self::Discrete => "discrete",
+            Self::Gumbel => "gumbel",
+            Self::Pareto => "pareto",
+            Self::LogUniform => "loguniform",
         }
     }
 

@@ -24,6 +24,11 @@ pub struct Draw {
 }
 
 impl Draw {
+    /// Returns the lookup and the column of an empirical distribution.
+    pub fn empirical(&self) -> Option<(&str, &str)> {
+        if let Distribution::Empirical { lookup, column } = &self.distribution { Some((lookup, column)) } else { None }
+    }
+
     /// Returns the formulas of the parameters and bounds, and the one that transforms the draw.
     pub fn formulas(&self) -> impl Iterator<Item = &String> {
         let dependent =
@@ -118,4 +123,17 @@ pub enum Distribution {
     Discrete(Vec<f64>),
     /// A distribution whose parameters are formulas.
     Dependent(DependentDistribution),
+    /// Gumbel, the distribution of maxima, with location and scale.
+    Gumbel(f64, f64),
+    /// Pareto with shape and scale. The scale is the least value.
+    Pareto(f64, f64),
+    /// A float between two positive bounds, whose logarithm is uniform.
+    LogUniform(f64, f64),
+    /// One of the numbers in a column of a lookup, as a float; each row is equally likely.
+    Empirical {
+        /// The name of the lookup, which needs no key.
+        lookup: String,
+        /// The column's header, or its name in formulas.
+        column: String,
+    },
 }

@@ -75,7 +75,7 @@ export function axis(text) {
 
 /** Distributions of a fixed number of floats, by the type of their values. */
 const OF_FLOATS = {
-  float: { uniform: 2, normal: 2, lognormal: 2, exponential: 1, triangular: 3, pert: 3, beta: 2, gamma: 2, weibull: 2, student: 1 },
+  float: { uniform: 2, normal: 2, lognormal: 2, exponential: 1, triangular: 3, pert: 3, beta: 2, gamma: 2, weibull: 2, student: 1, gumbel: 2, pareto: 2, loguniform: 2 },
   boolean: { bernoulli: 1 },
   int: { poisson: 1, geometric: 1 },
 };

@@ -308,6 +308,10 @@ fn draws_round_trip_through_their_text_syntax() {
         "x = beta(2, 3)",
         "x = gamma(2, 3)",
         "x = weibull(1.5, 1)",
+        "x = gumbel(1, 2)",
+        "x = pareto(3, 1)",
+        "x = loguniform(0.1, 10)",
+        "x = empirical(history.days)",
         "x = student(5)",
         "x = poisson(3)",
         "x = binomial(10, 0.5)",
@@ -326,8 +330,13 @@ fn draws_round_trip_through_their_text_syntax() {
 fn distribution_parameters_may_be_formulas() {
     let draw = parse_draw("x=truncated(uniform(if(c == \"a,)b\", 0, 1), 2), , k / 2)").unwrap();
     let parameters = vec!["if(c == \"a,)b\", 0, 1)".into(), "2".into()];
-    let dependent =
-        DependentDistribution { family: DrawFamily::Uniform, parameters, lo: None, hi: Some("k / 2".into()) };
+    let dependent = DependentDistribution {
+        family: DrawFamily::Uniform,
+        parameters,
+        names: Vec::new(),
+        lo: None,
+        hi: Some("k / 2".into()),
+    };
     assert_eq!((draw.distribution, draw.formula), (Distribution::Dependent(dependent), None));
 }
 
@@ -349,7 +358,8 @@ fn dependent_draws(text: &str, is_constant: bool) -> Vec<Scalar> {
 #[test]
 fn formula_and_literal_parameters_give_matching_draws() {
     let all = "uniform(0,k) normal(k,2) lognormal(0,k) exponential(k) weibull(2,k) triangular(0,1,k) pert(0,k,9) beta(k,2) \
-        gamma(k,2) student(k) poisson(k) binomial(k,0.3) integer(-2,k) discrete(1,k,2,4)";
+        gamma(k,2) student(k) poisson(k) binomial(k,0.3) integer(-2,k) discrete(1,k,2,4) gumbel(1,k) pareto(k,1) \
+        loguniform(0.1,k)";
     let variants =
         |whole: &str| [whole.into(), format!("truncated({whole},0.5,2.5)"), format!("truncated({whole},,k)")];
     let far = "normal(k,1),20, normal(k,1),,-20 gamma(k,1),60, student(k),1e5, poisson(k),100, geometric(0.999),k,";
@@ -417,10 +427,17 @@ fn draws_are_validated_when_parsed() {
         ("x=truncated(normal(0,1),1,1.000000001)", "the bounds are too close to each other; a uniform distribution"),
         ("x=truncated(choice(1,2),1,1)", "only distributions of numbers can be truncated"),
         ("k=gamm(1,1)", "unknown distribution \"gamm\"; did you mean gamma?"),
-        (
-            "x=beta(mean=0.39,sd=0.1)",
-            "\"mean=0.39\" names a parameter, but parameters go by position; beta takes two shapes",
-        ),
+        ("x=beta(mean=0.39,0.1)", "beta takes its parameters by position; or all by name: a, b; or all by name: mean"),
+        ("x=normal(p5=1,p5=2)", "normal takes its parameters by position"),
+        ("x=normal(p0=1,p95=2)", "normal takes its parameters by position"),
+        ("x=beta(mean=0.39,sd=0.5)", "no beta distribution has this mean and standard deviation"),
+        ("x=lognormal(p5=0,p95=1)", "no lognormal distribution has these percentiles"),
+        ("x=normal(p5=2,p95=1)", "no normal distribution has these percentiles"),
+        ("x=gumbel(0,0)", "gumbel(0, 0): the scale must be above 0"),
+        ("x=pareto(0.01,1)", "pareto(0.01, 1): its greatest values overflow a float"),
+        ("x=loguniform(0,1)", "loguniform(0, 1): write two bounds above 0"),
+        ("x=empirical(days)", "empirical takes a column of a lookup"),
+        ("x=normal(0,1) + normal(0,1)", "a draw has one distribution"),
         ("x=truncated(bernoulli(p),0,1)", "only distributions of numbers can be truncated"),
         ("x=normal(m)", "normal takes a mean and a standard deviation"),
         ("x=normal(x,1)", "x can't be a parameter of itself"),

@@ -86,6 +86,13 @@ fn triangular_and_pert_draws_match_their_distributions() {
 }
 
 #[test]
+fn gumbel_pareto_and_loguniform_draws_match_their_distributions() {
+    check_shape("x=gumbel(1,2)", |x| libm::exp(-libm::exp((1.0 - x) / 2.0)));
+    check_shape("x=pareto(3,2)", |x| 1.0 - 8.0 / (x * x * x));
+    check_shape("x=loguniform(0.01,100)", |x| (libm::log10(x) + 2.0) / 4.0);
+}
+
+#[test]
 fn beta_gamma_and_weibull_draws_match_their_distributions() {
     check_moments("x=beta(2,3)", 0.4, 0.04, 3.0 - 9.0 / 14.0);
     check_shape("x=beta(2,3)", |x| x * x * (6.0 - 8.0 * x + 3.0 * x * x));
