@@ -17,6 +17,7 @@ pub mod output;
 mod output_options;
 pub mod parse;
 pub mod partitions;
+mod plot;
 mod profile_hint;
 pub mod queue;
 mod rejects;

@@ -9,7 +9,7 @@ use crate::output_options::{OutputOptions, Results, refuse_binary};
 use crate::rejects::RejectOptions;
 use crate::runner::{self, JobOptions, Submission};
 use crate::staged::{DatasetOptions, DirectOutput, StagedOutput};
-use crate::{Context, Session, totals, warnings};
+use crate::{Context, Session, plot, totals, warnings};
 use quipu_api::service::JobView;
 use quipu_calc::table::columnar::drop_row_metadata;
 use quipu_dataset::encode::csv_delimiter;
@@ -77,7 +77,8 @@ impl QueryRun {
         };
         let options =
             PlanOptions { start, partition_by, is_repeatable: job.idempotency_key.is_some(), ..PlanOptions::default() };
-        let query = Query { format: plan.rows(), output: None, ..query };
+        let errors = query.errors || (plan.format.is_chart() && query.until.is_some());
+        let query = Query { format: plan.rows(), errors, output: None, ..query };
         let PreparedJob { mut spec, tables, .. } = session.prepare(&query, &options, is_verbose).await?;
         totals::bind(&session, &mut spec, job.no_wait).await?;
         let plan = plan.reading(&tables);
@@ -99,6 +100,8 @@ pub(crate) struct RowsPlan {
     staged: Option<StagedOutput>,
     limit: Option<u64>,
     namespace: Namespace,
+    /// For a convergence chart, the results of the smaller samples.
+    earlier: Vec<u8>,
 }
 
 impl RowsPlan {
@@ -124,7 +127,7 @@ impl RowsPlan {
             refuse_binary(format)?;
         }
         let namespace = context.config().client.namespace.clone().unwrap_or_default();
-        Ok(Self { format, output, has_rows: !reduced, staged: None, limit: None, namespace })
+        Ok(Self { format, output, has_rows: !reduced, staged: None, limit: None, namespace, earlier: Vec::new() })
     }
 
     /// If the output is a directory or in object storage, arranges for it to be staged and then committed.
@@ -163,7 +166,27 @@ impl RowsPlan {
             warnings::warn_of_output_file(session, self.output.file());
         }
         let results = Results { has_rows: self.has_rows, delimiter: csv_delimiter(spec), spec: Some(spec) };
-        self.output.encoder(session, self.format, results)
+        let mut encoder = self.output.encoder(session, self.format, results)?;
+        if !self.earlier.is_empty() {
+            // A chart writes nothing before it has all results.
+            encoder.push(&self.earlier, &mut std::io::sink()).map_err(|error| Failure::write(&error, &"the chart"))?;
+        }
+        Ok(encoder)
+    }
+
+    /// If the output is the chart of a sample, prepares its histograms or its convergence chart.
+    pub(crate) async fn charted(
+        mut self,
+        session: &Session,
+        mut spec: JobSpec,
+        no_wait: bool,
+    ) -> Result<(Self, JobSpec), Failure> {
+        if self.format.is_chart() && self.limit.is_none() {
+            Box::pin(plot::reduce_to_histograms(session, &mut spec, no_wait)).await?;
+            self.has_rows = !spec.reduces() || spec.has_groups();
+            self.earlier = Box::pin(plot::smaller_results(session, &spec, no_wait)).await?;
+        }
+        Ok((self, spec))
     }
 
     /// Opens a local file or standard output, and returns it with its encoder. The caller commits the destination
@@ -176,7 +199,8 @@ impl RowsPlan {
     }
 
     pub(crate) async fn run(self, session: &Session, spec: JobSpec, job: &JobOptions) -> Result<(), Failure> {
-        runner::verdict(session, &self.run_to_end(session, spec, job).await?)
+        let (plan, spec) = self.charted(session, spec, job.no_wait).await?;
+        runner::verdict(session, &plan.run_to_end(session, spec, job).await?)
     }
 
     /// Runs the job, and writes and commits its output. An output file appears complete or not at all.

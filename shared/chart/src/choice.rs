@@ -1,8 +1,12 @@
 //! Chooses the charts that suit a result.
 
-use super::ticks::short_labels;
-use super::{Chart, ChartAxis, ChartError, ChartLine, ChartShape, ChartValue, DAY_SECONDS, SERIES_MAX, clipped};
-use quipu_spec::job::{JobKind, JobSpec, ResultFormat};
+use super::ticks::{is_geometric, short_labels};
+use super::{
+    AxisScale, Chart, ChartAxis, ChartError, ChartLine, ChartShape, ChartValue, DAY_SECONDS, SERIES_MAX, clipped,
+};
+use quipu_spec::job::{
+    Axis, AxisValues, INDEX_COLUMNS, INPUT_COLUMN, JobKind, JobSpec, ResultFormat, Scalar, error_columns,
+};
 use serde_json::{Map, Value};
 use std::collections::HashMap;
 
@@ -18,6 +22,8 @@ const CHARS_MAX: usize = 80;
 pub struct ChartKeys {
     names: Vec<String>,
     are_groups: bool,
+    /// The axes whose points have a constant ratio.
+    logarithmic: Vec<String>,
 }
 
 impl ChartKeys {
@@ -31,17 +37,32 @@ impl ChartKeys {
             _ => spec.by.iter().enumerate().map(key_name).collect::<Vec<_>>(),
         };
         let kept = names.into_iter().filter(|name| !spec.drop.contains(name));
-        let names = kept.map(|name| spec.rename.get(&name).cloned().unwrap_or(name)).collect();
-        Self { names, are_groups: !spec.by.is_empty() }
+        let renamed = |name: String| spec.rename.get(&name).cloned().unwrap_or(name);
+        let axes = if let JobKind::Sweep { axes, .. } = &spec.kind { axes } else { &spec.over };
+        let logarithmic =
+            axes.iter().filter(|axis| is_logarithmic(axis)).map(|axis| renamed(axis.name.clone())).collect();
+        Self { names: kept.map(renamed).collect(), are_groups: !spec.by.is_empty(), logarithmic }
     }
 }
 
-/// Returns at least one chart of a job's whole result.
+fn is_logarithmic(axis: &Axis) -> bool {
+    let AxisValues::List(values) = &axis.values else { return false };
+    is_geometric(&Vec::from_iter(values.iter().map(|value| if let Scalar::Float(x) = value { *x } else { f64::NAN })))
+}
+
+/// Returns at least one chart of a job's whole result. Several JSON documents are the results of one sample at
+/// several sizes.
 pub fn charts_of(result: &[u8], format: ResultFormat, keys: &ChartKeys) -> Result<Vec<Chart>, ChartError> {
     let charts = match format {
-        ResultFormat::Json => document_charts(&serde_json::from_slice(result).unwrap_or_default()),
-        ResultFormat::Csv => column_charts(&csv_columns(result), keys)?,
-        ResultFormat::Ndjson => column_charts(&json_columns(result), keys)?,
+        ResultFormat::Json => {
+            let documents = serde_json::Deserializer::from_slice(result).into_iter().map_while(Result::ok);
+            match &Vec::<Value>::from_iter(documents)[..] {
+                [only] => document_charts(only),
+                several => convergence_charts(several),
+            }
+        }
+        ResultFormat::Csv => column_charts(csv_columns(result), keys)?,
+        ResultFormat::Ndjson => column_charts(json_columns(result), keys)?,
         _ => Vec::new(),
     };
     if charts.is_empty() { Err(ChartError::NoNumbers) } else { Ok(charts) }
@@ -75,19 +96,95 @@ fn document_charts(document: &Value) -> Vec<Chart> {
         let marks = marks.filter_map(|(other, at)| Some((clipped(other, CHARS_MAX), at.as_f64()?)));
         let marks = marks.filter(|(_, at)| (x.low..=x.high).contains(at)).collect();
         let over = clipped(&subject(name).unwrap_or_else(|| name.replace("histogram", "value")), CHARS_MAX);
-        Some(Chart { name: "rows".into(), over, shape: ChartShape::Bins { x, y, edges, counts, marks } })
+        let outside = [("under", "below"), ("over", "above"), ("nan", "NaN")].into_iter().filter_map(|(key, word)| {
+            value[key].as_u64().filter(|count| *count > 0).map(|count| format!("{count} {word}"))
+        });
+        let outside = outside.reduce(|all, next| format!("{all}, {next}")).map(|all| format!("not shown: {all}"));
+        Some(Chart { name: "rows".into(), over, shape: ChartShape::Bins { x, y, edges, counts, marks, outside } })
     };
     let charts: Vec<Chart> = results().filter_map(histogram).collect();
     if !charts.is_empty() {
         return charts;
     }
-    let numbers =
-        results().filter_map(|(name, value)| Some((clipped(name, CHARS_MAX), value_of(&json_text(value), number)?)));
+    let columns = result_columns(std::slice::from_ref(document));
+    let numbers = columns.iter().filter_map(|column| Some((column.title(), column.values(number)?.pop()?)));
     bar_chart("results", "", numbers.collect()).into_iter().collect()
 }
 
+/// Returns a column for each result, with a row for each document.
+fn result_columns(documents: &[Value]) -> Vec<TextColumn> {
+    let results = documents.last().and_then(|last| last["result"].as_object()).into_iter().flatten();
+    let cells = |name: &str| documents.iter().map(|document| json_text(&document["result"][name])).collect();
+    with_intervals(results.map(|(name, _)| TextColumn { cells: cells(name), ..TextColumn::named(name) }).collect())
+}
+
+/// Charts each result that has error bars against the number of rows.
+fn convergence_charts(documents: &[Value]) -> Vec<Chart> {
+    let cells = documents.iter().map(|document| json_text(&document["rows"])).collect();
+    let rows = TextColumn { cells, is_logarithmic: true, ..TextColumn::named("rows") };
+    let estimates = result_columns(documents).into_iter().filter(|column| !column.intervals.is_empty());
+    let chart = |column: TextColumn| {
+        let mut chart = lines(&rows, &rows.along()?, &[(column.title(), column.values(number)?)])?;
+        if let ChartShape::Lines { y, lines, .. } = &mut chart.shape {
+            // The band of the smallest samples is cut off, because it can be so wide that it hides the rest.
+            let values = lines[0].points.iter().map(|[_, value]| value);
+            let later = values.clone().skip(documents.len() / 3).flat_map(ChartValue::extent);
+            *y = ChartAxis::around(later.chain(values.map(|value| value.number)))?;
+        }
+        Some(chart)
+    };
+    estimates.filter_map(chart).collect()
+}
+
+/// Attaches the columns of error bars to the columns of their results.
+fn with_intervals(mut columns: Vec<TextColumn>) -> Vec<TextColumn> {
+    let mut attached = Vec::new();
+    for index in 0..columns.len() {
+        let names = error_columns(&columns[index].name);
+        let [_, Some(lows), Some(highs)] = names.each_ref().map(|name| columns.iter().find(|own| own.name == *name))
+        else {
+            continue;
+        };
+        let end = |cell: &str| number(cell).filter(|end| end.is_finite());
+        let intervals = lows.cells.iter().zip(&highs.cells).map(|(low, high)| Some([end(low)?, end(high)?])).collect();
+        columns[index].intervals = intervals;
+        attached.extend(names);
+    }
+    columns.retain(|column| !attached.contains(&column.name));
+    columns
+}
+
+/// Returns a tornado chart for each value of the `keys`, which are the axes and the formula of a sensitivity analysis.
+fn tornado_charts(
+    keys: &[TextColumn],
+    input: &TextColumn,
+    indices: [&TextColumn; 2],
+) -> Result<Vec<Chart>, ChartError> {
+    let [Some(first), Some(total)] = indices.map(|column| column.values(number)) else { return Ok(Vec::new()) };
+    let axis = ChartAxis::around(first.iter().chain(&total).flat_map(ChartValue::extent).chain([0.0]));
+    let axis = axis.ok_or(ChartError::NoNumbers)?;
+    let mut groups: Vec<(String, Vec<_>)> = Vec::new();
+    for (row, pair) in first.into_iter().zip(total).enumerate().filter(|(_, (_, total))| total.number.is_finite()) {
+        let point = keys.iter().map(|key| format!(", {} = {}", key.title(), shown(&key.cells[row])));
+        let name = point.fold("Sobol indices".to_owned(), |name, key| name + &key);
+        let bars = (shown(&input.cells[row]), <[ChartValue; 2]>::from(pair));
+        match groups.iter().position(|(known, _)| *known == name) {
+            Some(index) => groups[index].1.push(bars),
+            None if groups.len() == FEW_GROUPS => return Err(ChartError::TooMany(FEW_GROUPS, "sets of indices")),
+            None => groups.push((name, vec![bars])),
+        }
+    }
+    let mut charts = Vec::new();
+    for (name, mut inputs) in groups {
+        inputs.sort_by(|(_, [_, a]), (_, [_, b])| b.number.total_cmp(&a.number));
+        inputs.truncate(BARS_MAX);
+        charts.push(Chart { name, over: input.title(), shape: ChartShape::Tornado { axis, inputs } });
+    }
+    Ok(charts)
+}
+
 fn bar_chart(name: &str, over: &str, bars: Vec<(String, ChartValue)>) -> Option<Chart> {
-    let numbers = || bars.iter().map(|(_, value)| value.number);
+    let numbers = || bars.iter().flat_map(|(_, value)| value.extent());
     if !numbers().any(f64::is_finite) {
         return None;
     }
@@ -99,6 +196,9 @@ fn bar_chart(name: &str, over: &str, bars: Vec<(String, ChartValue)>) -> Option<
 struct TextColumn {
     name: String,
     cells: Vec<String>,
+    /// The confidence interval of each cell; empty if the column has no error bars.
+    intervals: Vec<Option<[f64; 2]>>,
+    is_logarithmic: bool,
 }
 
 /// A column of numbers, with its name.
@@ -106,7 +206,7 @@ type Series = (String, Vec<ChartValue>);
 
 impl TextColumn {
     fn named(name: &str) -> Self {
-        Self { name: name.to_owned(), cells: Vec::new() }
+        Self { name: name.to_owned(), cells: Vec::new(), intervals: Vec::new(), is_logarithmic: false }
     }
 
     fn title(&self) -> String {
@@ -114,14 +214,20 @@ impl TextColumn {
     }
 
     fn values(&self, read: fn(&str) -> Option<f64>) -> Option<Vec<ChartValue>> {
-        self.cells.iter().map(|cell| value_of(cell, read)).collect()
+        let value = |(row, cell): (usize, &String)| {
+            let number = if cell.is_empty() { f64::NAN } else { read(cell)? };
+            Some(ChartValue { number, text: shown(cell), interval: self.intervals.get(row).copied().flatten() })
+        };
+        self.cells.iter().enumerate().map(value).collect()
     }
 
     /// Returns an axis with the column's values, if they are numbers or times.
     fn along(&self) -> Option<(ChartAxis, Vec<ChartValue>)> {
         let numbers = self.values(|text| text.parse().ok());
-        let (is_time, values) = (numbers.is_none(), numbers.or_else(|| self.values(days))?);
-        Some((ChartAxis { is_time, ..ChartAxis::around(values.iter().map(|value| value.number))? }, values))
+        let scale = if numbers.is_some() { AxisScale::Linear } else { AxisScale::Time };
+        let values = numbers.or_else(|| self.values(days))?;
+        let axis = ChartAxis { scale, ..ChartAxis::around(values.iter().map(|value| value.number))? };
+        Some((if self.is_logarithmic { axis.logarithmic() } else { axis }, values))
     }
 
     /// Returns the column's distinct values in sorted order, and each cell's index among them.
@@ -137,10 +243,6 @@ impl TextColumn {
 
 fn shown(cell: &str) -> String {
     if cell.is_empty() { "null".into() } else { clipped(cell, CHARS_MAX) }
-}
-
-fn value_of(cell: &str, read: fn(&str) -> Option<f64>) -> Option<ChartValue> {
-    Some(ChartValue { number: if cell.is_empty() { f64::NAN } else { read(cell)? }, text: shown(cell) })
 }
 
 fn number(text: &str) -> Option<f64> {
@@ -182,7 +284,15 @@ fn json_columns(result: &[u8]) -> Vec<TextColumn> {
     columns
 }
 
-fn column_charts(columns: &[TextColumn], wanted: &ChartKeys) -> Result<Vec<Chart>, ChartError> {
+fn column_charts(columns: Vec<TextColumn>, wanted: &ChartKeys) -> Result<Vec<Chart>, ChartError> {
+    let mut columns = with_intervals(columns);
+    if let [keys @ .., input, first, total] = &columns[..]
+        && input.name == INPUT_COLUMN
+        && [&*first.name, &*total.name] == INDEX_COLUMNS
+    {
+        return tornado_charts(keys, input, [first, total]);
+    }
+    columns.iter_mut().for_each(|column| column.is_logarithmic = wanted.logarithmic.contains(&column.name));
     let (mut keys, mut others): (Vec<_>, Vec<_>) =
         columns.iter().partition(|column| wanted.names.contains(&column.name));
     if keys.is_empty() && !others.is_empty() {
@@ -198,7 +308,8 @@ fn column_charts(columns: &[TextColumn], wanted: &ChartKeys) -> Result<Vec<Chart
     if series.len() > SERIES_MAX {
         return Err(ChartError::TooMany(SERIES_MAX, "columns of numbers"));
     }
-    let is_few = rows < 2 || (wanted.are_groups && rows <= FEW_GROUPS);
+    let is_logarithmic = matches!(keys[..], [key] if key.is_logarithmic);
+    let is_few = rows < 2 || (wanted.are_groups && rows <= FEW_GROUPS && !is_logarithmic);
     match keys[..] {
         _ if is_few => bars(&keys, series),
         [key] => match key.along() {
@@ -235,7 +346,7 @@ fn line_chart(name: String, over: &TextColumn, x: ChartAxis, mut lines: Vec<Char
         line.points.retain(|[x, _]| x.number.is_finite());
         line.points.sort_by(|[a, _], [b, _]| a.number.total_cmp(&b.number));
     }
-    let y = ChartAxis::around(lines.iter().flat_map(|line| &line.points).map(|[_, y]| y.number))?;
+    let y = ChartAxis::around(lines.iter().flat_map(|line| &line.points).flat_map(|[_, y]| y.extent()))?;
     Some(Chart { name, over: over.title(), shape: ChartShape::Lines { x, y, lines } })
 }
 

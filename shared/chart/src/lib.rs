@@ -1,12 +1,15 @@
 //! Charts of results, for the dashboard and the command line. The kind of chart is chosen once, then rendered as SVG or
 //! as text.
 use quipu_calc::render::record::csv_line;
+use quipu_spec::job::INDEX_COLUMNS;
 
+mod bins;
 mod choice;
 mod svg;
 mod text;
 mod ticks;
 
+pub use bins::{HISTOGRAM_PROBES, histogram_bins};
 pub use choice::{ChartKeys, charts_of};
 pub use svg::svg_document;
 
@@ -45,12 +48,19 @@ enum ChartShape {
         axis: ChartAxis,
         bars: Vec<(String, ChartValue)>,
     },
+    /// The first-order and the total Sobol index of each input, by descending total.
+    Tornado {
+        axis: ChartAxis,
+        inputs: Vec<(String, [ChartValue; 2])>,
+    },
     Bins {
         x: ChartAxis,
         y: ChartAxis,
         edges: Vec<f64>,
         counts: Vec<u64>,
         marks: Vec<(String, f64)>,
+        /// A note on the values that are in no bin, if there are any.
+        outside: Option<String>,
     },
     /// A heat map. Each entry of `cells` holds a column index, a row index and a value.
     Heat {
@@ -75,14 +85,39 @@ struct ChartLine {
 struct ChartValue {
     text: String,
     number: f64,
+    /// The 95 % confidence interval, if it is known and finite.
+    interval: Option<[f64; 2]>,
+}
+
+impl ChartValue {
+    /// Returns the numbers that an axis must span to show the value.
+    fn extent(&self) -> impl Iterator<Item = f64> + use<> {
+        self.interval.into_iter().flatten().chain([self.number])
+    }
+
+    /// Returns the original text, or else the value and its interval with the digits that are significant.
+    fn described(&self) -> String {
+        let Some(([low, high], axis)) = self.interval.zip(ChartAxis::around(self.extent())) else {
+            return self.text.clone();
+        };
+        let axis = ChartAxis { high: axis.low + 10.0 * (axis.high - axis.low), ..axis };
+        format!("{} ({} to {})", axis.label(self.number), axis.label(low), axis.label(high))
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
 struct ChartAxis {
     low: f64,
     high: f64,
-    /// Whether the axis's numbers are days since 1970.
-    is_time: bool,
+    scale: AxisScale,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AxisScale {
+    Linear,
+    /// Linear, in days since 1970.
+    Time,
+    Logarithmic,
 }
 
 const DAY_SECONDS: f64 = 86_400.0;
@@ -95,12 +130,18 @@ impl ChartAxis {
         // Pad a range that is too narrow for labels to distinguish its ends.
         let padding = if high - low < (low.abs() * 1e-10).max(1e-300) { low.abs().max(1.0) * 0.5 } else { 0.0 };
         let (low, high) = (low - padding, high + padding);
-        (high - low).is_finite().then_some(Self { low, high, is_time: false })
+        (high - low).is_finite().then_some(Self { low, high, scale: AxisScale::Linear })
+    }
+
+    /// Returns this axis on a logarithmic scale, if its numbers are positive.
+    fn logarithmic(self) -> Self {
+        if self.low > 0.0 { Self { scale: AxisScale::Logarithmic, ..self } } else { self }
     }
 
     /// Returns the position of `value`, from 0 at the axis's lower end to 1 at its upper end.
     fn share(&self, value: f64) -> f64 {
-        (value - self.low) / (self.high - self.low)
+        let scaled = |x: f64| if self.scale == AxisScale::Logarithmic { x.ln() } else { x };
+        (scaled(value) - scaled(self.low)) / (scaled(self.high) - scaled(self.low))
     }
 
     /// Returns the order of magnitude of the axis's length.
@@ -110,12 +151,13 @@ impl ChartAxis {
 
     /// Formats a value with the digits that are significant on this axis.
     fn label(&self, value: f64) -> String {
-        if self.is_time
+        if self.scale == AxisScale::Time
             && let Ok(moment) = jiff::Timestamp::from_second((value * DAY_SECONDS).round() as i64)
         {
             return moment.strftime(if self.high - self.low < 5.0 { "%m-%d %T" } else { "%F" }).to_string();
         }
         let digits = value.abs().log10().floor() + 3.0 - f64::from(self.magnitude());
+        let digits = if self.scale == AxisScale::Logarithmic { digits.max(6.0) } else { digits };
         let rounded = if digits < 0.0 { 0.0 } else { round_to_digits(value, digits as usize + 1) };
         number_text(rounded, rounded)
     }
@@ -142,6 +184,10 @@ impl Chart {
                 row(&[over, name]);
                 bars.iter().for_each(|(label, value)| row(&[label, &value.text]));
             }
+            ChartShape::Tornado { inputs, .. } => {
+                row(&[over, INDEX_COLUMNS[0], INDEX_COLUMNS[1]]);
+                inputs.iter().for_each(|(input, [first, total])| row(&[input, &first.text, &total.text]));
+            }
             ChartShape::Bins { edges, counts, .. } => {
                 row(&["from", "to", name]);
                 for (edges, count) in edges.windows(2).zip(counts) {
@@ -161,10 +207,11 @@ impl Chart {
         let Self { name, over, shape } = self;
         match shape {
             ChartShape::Lines { x, y, .. } => {
-                format!("{name} over {over} from {}; between {}", x.ends().join(" to "), y.ends().join(" and "))
+                let scale = if x.scale == AxisScale::Logarithmic { " (log scale)" } else { "" };
+                format!("{name} over {over}{scale} from {}; between {}", x.ends().join(" to "), y.ends().join(" and "))
             }
             ChartShape::Bars { .. } if over.is_empty() => name.clone(),
-            ChartShape::Bars { .. } => format!("{name} by {over}"),
+            ChartShape::Bars { .. } | ChartShape::Tornado { .. } => format!("{name} by {over}"),
             ChartShape::Bins { x, counts, .. } => {
                 let values = counts.iter().copied().fold(0, u64::saturating_add);
                 format!("Histogram of {values} values in {} bins from {}", counts.len(), x.ends().join(" to "))

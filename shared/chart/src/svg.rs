@@ -18,6 +18,11 @@ const RIGHT: f64 = 44.0;
 const TOP: f64 = 40.0;
 const BOTTOM: f64 = 52.0;
 const BAR_HEIGHT: f64 = 24.0;
+/// The height of the two bars of one input in a tornado chart, with the gap to the next.
+const PAIR_HEIGHT: f64 = 38.0;
+/// The name and the opacity of the first-order and the total index.
+const INDEX_STYLES: [(&str, f64); 2] = [("first order", 0.3), ("total", 0.75)];
+const BAND_OPACITY: f64 = 0.18;
 /// Width that the entries of a legend share, to the right of the chart's name.
 const LEGEND_WIDTH: f64 = 720.0;
 const LEGEND_ENTRY_WIDTH_MAX: f64 = 180.0;
@@ -58,6 +63,7 @@ impl Chart {
                 (labels(Ruler::Vertical(AREA_HEIGHT).ticks(y)), AREA_HEIGHT)
             }
             ChartShape::Bars { bars, .. } => (bar_labels(bars), BAR_HEIGHT * bars.len() as f64),
+            ChartShape::Tornado { inputs, .. } => (bar_labels(inputs), PAIR_HEIGHT * inputs.len() as f64),
             ChartShape::Heat { rows, .. } => (labels(Ruler::Vertical(HEAT_HEIGHT).level_ticks(rows)), HEAT_HEIGHT),
         };
         let widest = labels.iter().map(|label| text_width(label)).fold(6.0 * CHAR_WIDTH, f64::max);
@@ -79,8 +85,10 @@ impl Chart {
         let (up, across, marks) = match &self.shape {
             ChartShape::Lines { x, y, lines } => (&self.name, &self.over, area.lines(&self.over, x, y, lines)),
             ChartShape::Bars { axis, bars } => (&self.over, &self.name, area.bars(axis, bars)),
-            ChartShape::Bins { x, y, edges, counts, marks } => {
-                (&self.name, &self.over, html! { (area.bins(x, y, edges, counts)) (area.marks(x, marks)) })
+            ChartShape::Tornado { axis, inputs } => (&self.over, &self.name, area.tornado(axis, inputs)),
+            ChartShape::Bins { x, y, edges, counts, marks, outside } => {
+                let note = html! { @if let Some(note) = outside { text x=(area.left) y=(height - 8.0) { (note) } } };
+                (&self.name, &self.over, html! { (area.bins(x, y, edges, counts)) (area.marks(x, marks)) (note) })
             }
             ChartShape::Heat { axis, down, columns, rows, cells } => {
                 (down, &self.over, html! { (area.heat(axis, columns, rows, cells)) (shades(&self.name, axis)) })
@@ -201,6 +209,7 @@ impl MarkArea {
         let entry_chars = ((entry_width - 23.0) / CHAR_WIDTH) as usize;
         html! {
             (self.axes(x, Some(y)))
+            @if lines.iter().flat_map(|line| &line.points).any(|[_, y]| y.interval.is_some()) { (self.bands(x, y, lines)) }
             @for (index, (line, (colour, dashes))) in lines.iter().zip(STROKES).enumerate() {
                 @let segments = line.points.split(|[_, y]| !y.number.is_finite()).filter(|points| !points.is_empty());
                 @let legend = WIDTH - entry_width * (lines.len() - index) as f64;
@@ -211,6 +220,29 @@ impl MarkArea {
                 @if lines.len() > 1 { text x=(legend + 23.0) y="18" { (clipped(&line.label, entry_chars)) } }
             }
             (self.hovers(over, x, lines))
+        }
+    }
+
+    /// Renders the confidence bands of lines, in a viewport that clips them to the plot area.
+    fn bands(&self, x: &ChartAxis, y: &ChartAxis, lines: &[ChartLine]) -> Markup {
+        let corner = |[at, value]: &[ChartValue; 2], end: usize| {
+            Some(format!(
+                "{:.1},{:.1} ",
+                self.x(x.share(at.number)) - self.left,
+                self.y(y.share(value.interval?[end])) - self.top
+            ))
+        };
+        html! {
+            svg x=(self.left) y=(self.top) width=(self.x(1.0) - self.left) height=(self.height) fill-opacity=(BAND_OPACITY) {
+                @for (line, (colour, _)) in lines.iter().zip(STROKES) {
+                    @for points in line.points.split(|[_, y]| y.interval.is_none()).filter(|points| !points.is_empty()) {
+                        @let back = points.iter().rev().filter_map(|point| corner(point, 1));
+                        @let outline = points.iter().filter_map(|point| corner(point, 0)).chain(back);
+                        polygon.band points=(outline.collect::<String>()) fill=(colour) {}
+                    }
+                }
+            }
+            text x=(self.left) y=(self.bottom() + BOTTOM - 8.0) { "shaded: 95 % confidence interval" }
         }
     }
 
@@ -228,7 +260,7 @@ impl MarkArea {
                         (over) " = " (at.text)
                         @for line in lines {
                             @if let Ok(found) = line.points.binary_search_by(|[x, _]| x.number.total_cmp(&at.number)) {
-                                "\n" (line.name) ": " (line.points[found][1].text)
+                                "\n" (line.name) ": " (line.points[found][1].described())
                             }
                         }
                     }
@@ -242,20 +274,49 @@ impl MarkArea {
     }
 
     fn bars(&self, axis: &ChartAxis, bars: &[(String, ChartValue)]) -> Markup {
-        let zero = self.x(axis.share(0.0));
         html! {
             (self.axes(axis, None))
             @for (index, ((label, value), short)) in bars.iter().zip(bar_labels(bars)).enumerate() {
-                @let (top, end) = (self.top + BAR_HEIGHT * index as f64, self.x(axis.share(value.number)));
-                (self.row_label(&short, top + BAR_HEIGHT / 2.0))
-                @if end.is_finite() {
-                    rect.column x=(px(zero.min(end))) width=(px((end - zero).abs().max(1.0))) y=(top + 3.0) height=(BAR_HEIGHT - 6.0) fill=(FILL) {
-                        title { (label) ": " (value.text) }
+                @let middle = self.top + BAR_HEIGHT * (index as f64 + 0.5);
+                (self.row_label(&short, middle))
+                (self.bar(axis, label, value, middle, BAR_HEIGHT - 6.0))
+            }
+        }
+    }
+
+    /// Renders a bar from 0 to `value`, and its confidence interval as a whisker.
+    fn bar(&self, axis: &ChartAxis, label: &str, value: &ChartValue, middle: f64, height: f64) -> Markup {
+        let [zero, end] = [0.0, value.number].map(|x| self.x(axis.share(x)));
+        html! {
+            @if end.is_finite() {
+                rect.column x=(px(zero.min(end))) width=(px((end - zero).abs().max(1.0))) y=(middle - height / 2.0) height=(height) fill=(FILL) {
+                    title { (label) ": " (value.described()) }
+                }
+            } @else {
+                text x=(px(zero + 4.0)) y=(middle + 4.0) { (value.text) }
+            }
+            @if let Some([low, high]) = value.interval.map(|ends| ends.map(|x| px(self.x(axis.share(x))))) {
+                path.whisker d={ "M" (low) " " (middle - 4.0) "v8m0 -4H" (high) "m0 -4v8" } fill="none" stroke=(STROKES[1].0) stroke-width="1.5" {}
+            }
+        }
+    }
+
+    fn tornado(&self, axis: &ChartAxis, inputs: &[(String, [ChartValue; 2])]) -> Markup {
+        let middle = |index: usize| self.top + PAIR_HEIGHT * (index as f64 + 0.5);
+        html! {
+            (self.axes(axis, None))
+            @for (index, label) in bar_labels(inputs).iter().enumerate() { (self.row_label(label, middle(index))) }
+            @for (order, (name, opacity)) in INDEX_STYLES.into_iter().enumerate() {
+                @let legend = WIDTH - RIGHT - 90.0 * (order + 1) as f64;
+                text x=(legend + 23.0) y="18" { (name) }
+                g fill-opacity=(opacity) {
+                    rect.column x=(legend) y="8" width="18" height="12" fill=(FILL) {}
+                    @for (index, (input, values)) in inputs.iter().enumerate() {
+                        (self.bar(axis, &format!("{input}, {name}"), &values[order], middle(index) + 7.0 - 14.0 * order as f64, 13.0))
                     }
-                } @else {
-                    text x=(px(zero + 4.0)) y=(top + 16.0) { (value.text) }
                 }
             }
+            text x=(self.left) y=(self.bottom() + BOTTOM - 8.0) { "shares of the variance, with 95 % confidence intervals" }
         }
     }
 
@@ -337,7 +398,7 @@ impl MarkArea {
     }
 }
 
-fn bar_labels(bars: &[(String, ChartValue)]) -> Vec<String> {
+fn bar_labels<T>(bars: &[(String, T)]) -> Vec<String> {
     let labels: Vec<String> = bars.iter().map(|(label, _)| label.clone()).collect();
     short_labels(&labels).iter().map(|label| clipped(label, LABEL_CHARS_MAX)).collect()
 }

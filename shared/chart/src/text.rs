@@ -26,13 +26,32 @@ impl Display for Chart {
                         writeln!(f, "{symbol} {}", line.label)?;
                     }
                 }
-                Ok(())
+                match &lines[..] {
+                    [only] if let Some([at, last]) = only.points.last().filter(|[_, y]| y.interval.is_some()) => {
+                        writeln!(f, "{} 95 % interval; at {}: {}", SHADES[1], at.text, last.described())
+                    }
+                    _ => Ok(()),
+                }
+            }
+            ChartShape::Tornado { axis, inputs } => {
+                let bars = inputs.iter().flat_map(|(input, [first, total])| {
+                    [
+                        (format!("{} total", clipped(input, LABEL_CHARS_MAX - 6)), total.clone()),
+                        ("first".into(), first.clone()),
+                    ]
+                });
+                write_bars(f, axis, &Vec::from_iter(bars))
             }
             ChartShape::Bars { axis, bars } => write_bars(f, axis, bars),
-            ChartShape::Bins { x, y, edges, counts, marks } => {
+            ChartShape::Bins { x, y, edges, counts, marks, outside } => {
                 let labels = edges.windows(2).map(|edges| format!("{} to {}", x.label(edges[0]), x.label(edges[1])));
-                let values = counts.iter().map(|count| ChartValue { text: count.to_string(), number: *count as f64 });
+                let values = counts.iter().map(|count| ChartValue {
+                    text: count.to_string(),
+                    number: *count as f64,
+                    interval: None,
+                });
                 write_bars(f, y, &labels.zip(values).collect::<Vec<_>>())?;
+                outside.iter().try_for_each(|note| writeln!(f, "{note}"))?;
                 marks.iter().try_for_each(|(name, value)| writeln!(f, "{name}: {value}"))
             }
             ChartShape::Heat { axis, columns, rows, cells, .. } => {
@@ -74,7 +93,20 @@ fn line_grid(x: &ChartAxis, y: &ChartAxis, lines: &[ChartLine]) -> [[char; COLUM
             }
         }
     }
+    lines.iter().flat_map(|line| line.points.windows(2)).for_each(|pair| shade_band(&mut grid, x, y, pair));
     grid
+}
+
+/// Shades the empty cells within the confidence band between two points.
+fn shade_band(grid: &mut [[char; COLUMNS]; ROWS], x: &ChartAxis, y: &ChartAxis, pair: &[[ChartValue; 2]]) {
+    let Some((from, to)) = pair[0][1].interval.zip(pair[1][1].interval) else { return };
+    let [first, last] = [0, 1].map(|point| step(x.share(pair[point][0].number), COLUMNS));
+    for column in first..=last {
+        let fraction = (column - first) as f64 / (last - first).max(1) as f64;
+        let [low, high] = [0, 1].map(|end| step(y.share(from[end] + (to[end] - from[end]) * fraction), ROWS));
+        let cells = grid.iter_mut().take(high + 1).skip(low).map(|row| &mut row[column]);
+        cells.filter(|cell| **cell == ' ').for_each(|cell| *cell = SHADES[1]);
+    }
 }
 
 fn write_grid(
@@ -103,7 +135,7 @@ fn write_bars(f: &mut Formatter<'_>, axis: &ChartAxis, bars: &[(String, ChartVal
         let length = if value.number.is_finite() { value.number / (axis.high - axis.low) * BAR_COLUMNS } else { 0.0 };
         let (negative, eighths) = ("█".repeat((-length).round() as usize), (length * 8.0).round() as usize);
         let (label, positive) = (clipped(label, LABEL_CHARS_MAX), "█".repeat(eighths / 8) + EIGHTHS[eighths % 8]);
-        writeln!(f, "{label:>width$} {negative:>below$}│{positive} {}", value.text)?;
+        writeln!(f, "{label:>width$} {negative:>below$}│{positive} {}", value.described())?;
     }
     Ok(())
 }

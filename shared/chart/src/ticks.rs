@@ -1,6 +1,6 @@
 //! Chooses the ticks of an axis: round values, spaced so that their labels do not overlap.
 
-use super::{ChartAxis, DAY_SECONDS, clipped, number_text, round_to_digits};
+use super::{AxisScale, ChartAxis, DAY_SECONDS, clipped, number_text, round_to_digits};
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -38,8 +38,12 @@ pub(crate) enum Ruler {
 impl Ruler {
     /// Returns the ticks of a continuous axis.
     pub(crate) fn ticks(self, axis: &ChartAxis) -> Vec<Tick> {
-        let times = if axis.is_time { time_ticks(axis).find(|ticks| self.fits(ticks)) } else { None };
-        times.or_else(|| number_ticks(axis).find(|ticks| self.fits(ticks))).unwrap_or_default()
+        let own = match axis.scale {
+            AxisScale::Linear => None,
+            AxisScale::Time => time_ticks(axis).find(|ticks| self.fits(ticks)),
+            AxisScale::Logarithmic => log_ticks(axis).find(|ticks| ticks.len() > 2 && self.fits(ticks)),
+        };
+        own.or_else(|| number_ticks(axis).find(|ticks| self.fits(ticks))).unwrap_or_default()
     }
 
     /// Returns the ticks of a heat map's axis, which has one cell of equal size for each distinct key value in
@@ -100,20 +104,46 @@ pub(crate) fn short_labels(labels: &[String]) -> Vec<String> {
     candidates.find(|short: &Vec<String>| distinct(short) == wanted).unwrap_or_else(|| labels.to_vec())
 }
 
-/// Returns the axis that the cells of `levels` cover, if the levels are evenly spaced numbers.
+/// Returns the axis that the cells of `levels` cover, if they are evenly spaced on a linear or logarithmic scale.
 fn even_axis(levels: &[String]) -> Option<ChartAxis> {
     let values: Vec<f64> = levels.iter().map(|level| level.parse().ok()).collect::<Option<_>>()?;
     let (first, last) = (*values.first()?, *values.last()?);
+    if is_geometric(&values) {
+        let half_step = (values[1] / first).sqrt();
+        return ChartAxis::around([first / half_step, last * half_step].into_iter()).map(ChartAxis::logarithmic);
+    }
     let step = (last - first) / (values.len() - 1) as f64;
     let is_even = values.windows(2).all(|pair| (pair[1] - pair[0] - step).abs() < step * 1e-3);
     let (low, high) = (first - step / 2.0, last + step / 2.0);
     ChartAxis::around([low, high].into_iter()).filter(|axis| is_even && axis.low == low)
 }
 
+/// Whether `values` are positive with a constant ratio, and not nearly evenly spaced.
+pub(crate) fn is_geometric(values: &[f64]) -> bool {
+    let [first, second, .., last] = *values else { return false };
+    let is_wide = first > 0.0 && second > 0.0 && (last / first).ln().abs() > 0.1;
+    is_wide && values.windows(2).all(|pair| (pair[1] / pair[0] / (second / first) - 1.0).abs() < 1e-9)
+}
+
+/// Returns the float nearest to a decimal. Multiplying would give 0.30000000000000004.
+fn decimal(digits: i64, exponent: i32) -> f64 {
+    format!("{digits}e{exponent}").parse().unwrap_or(f64::NAN)
+}
+
+/// Yields candidate sets of ticks for a logarithmic axis: 1, 2 and 5 in each decade, then ever fewer powers of ten.
+fn log_ticks(axis: &ChartAxis) -> impl Iterator<Item = Vec<Tick>> {
+    let [first, last] = [axis.low, axis.high].map(|end| end.log10().floor() as i32);
+    let scale = if axis.low < 1e-4 { axis.low } else { axis.high };
+    let fine = (last - first <= 3).then_some((&[1, 2, 5][..], 1));
+    fine.into_iter().chain([1, 2, 3, 5, 10, 20, 50, 100].map(|step| (&[1][..], step))).map(move |(factors, step)| {
+        let exponents = (first..=last).filter(|exponent| exponent % step == 0);
+        let values = exponents.flat_map(|exponent| factors.iter().map(move |factor| decimal(*factor, exponent)));
+        within(axis, values.map(|value| (value, number_text(value, scale))))
+    })
+}
+
 /// Yields candidate sets of ticks, from the finest step to the coarsest. Each step is 1, 2 or 5 times a power of ten.
 fn number_ticks(axis: &ChartAxis) -> impl Iterator<Item = Vec<Tick>> {
-    // Parsing gives the float nearest to a decimal; multiplying would give 0.30000000000000004.
-    let decimal = |digits: i64, exponent: i32| format!("{digits}e{exponent}").parse().unwrap_or(f64::NAN);
     let scale = axis.low.abs().max(axis.high.abs());
     let exponents = axis.magnitude() - 1..=axis.magnitude() + 1;
     exponents.flat_map(|exponent| [1, 2, 5].map(|factor| (factor, exponent))).filter_map(move |(factor, exponent)| {
@@ -197,6 +227,20 @@ mod tests {
     }
 
     #[test]
+    fn logarithmic_ticks_are_evenly_spaced_decades() {
+        let ticks = ACROSS.ticks(&axis(0.01, 100.0).logarithmic());
+        assert_eq!(labels(&ticks), "0.01 | 0.1 | 1 | 10 | 100");
+        assert!((ticks[1].share - 0.25).abs() < 1e-9, "{ticks:?}");
+    }
+
+    #[test]
+    fn logarithmic_tick_labels_never_overlap() {
+        for (low, high) in [(1e-300, 1e300), (1e-9, 1e9), (1.0, 30.0), (3.0, 4.0)] {
+            assert_apart(&ACROSS.ticks(&axis(low, high).logarithmic()));
+        }
+    }
+
+    #[test]
     fn numeric_ticks_are_round_numbers() {
         assert_eq!(labels(&ACROSS.ticks(&axis(-0.13, 0.47))), "−0.1 | 0 | 0.1 | 0.2 | 0.3 | 0.4");
     }
@@ -227,7 +271,7 @@ mod tests {
             (366.0, "2024-01 | 2024-03"),
             (15_000.0, "2025 | 2030"),
         ] {
-            let ticks = ACROSS.ticks(&ChartAxis { is_time: true, ..axis(19_723.0, 19_723.0 + days) });
+            let ticks = ACROSS.ticks(&ChartAxis { scale: AxisScale::Time, ..axis(19_723.0, 19_723.0 + days) });
             assert_eq!(labels(&ticks[..2]), expected);
             assert_apart(&ticks);
         }

@@ -11,6 +11,8 @@ use clap::Subcommand;
 /// Groups are drawn as bars, or as lines if there are many numeric or date keys. A sweep over one axis is a line; over
 /// two axes it is several lines or a heat map. This is equivalent to the command without `plot` and with -O chart or -O
 /// svg.
+///
+/// A sample is a histogram; with --errors, a convergence chart; with --sensitivity, a tornado chart.
 #[derive(Debug, Subcommand)]
 #[command(after_long_help = "\
 Examples:
@@ -23,7 +25,7 @@ pub enum PlotCommand {
     Map(Box<map::MapArgs>),
     /// Plot a formula over one or two axes
     Sweep(Box<sweep::SweepArgs>),
-    /// Plot a histogram or groups of random draws
+    /// Plot the distribution, convergence or sensitivity of a sample
     Sample(Box<sample::SampleArgs>),
 }
 
