@@ -5,7 +5,7 @@ use crate::ordering::row_variable;
 use crate::row_number::{ROW_NUMBER, bound_windows, reads_row_number};
 use quipu_formula::{Definitions, Formula, FormulaLimits, NameTable, NamedColumn, viewed_column};
 use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, TableSchema};
-use quipu_table::{arrow_schema, column_of};
+use quipu_table::{arrow_schema, column_of, similar_column, words};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -48,6 +48,18 @@ pub fn add_columns(table: &mut NameTable, prefix: &str, schema: &TableSchema) {
             is_float32: is_float32 && column.ty == ColumnType::Float,
         });
     }
+}
+
+/// Returns the variable that `--set NAME=FORMULA` assigns: that of the column with this header, or else a new one.
+pub fn set_variable(schema: &TableSchema, name: &str, formula: &str) -> String {
+    let header = quipu_kernel::syntax::unquoted(name).unwrap_or_else(|| name.to_owned());
+    let mut column = schema.columns.iter().position(|column| column.name.trim() == header.trim());
+    // If a formula reads the same name that it assigns, the name must refer to an existing column, so match the header
+    // case-insensitively.
+    if column.is_none() && words(formula).any(|word| word == header) {
+        column = similar_column(schema, &header);
+    }
+    column.map_or(header, |index| schema.columns[index].variable.clone())
 }
 
 /// Whether a table stores the column `variable` as 32-bit floats.

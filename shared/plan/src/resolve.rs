@@ -107,18 +107,7 @@ impl TableOpener {
 /// with that column's variable name.
 fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(), PlanError> {
     for (name, formula) in std::mem::take(&mut spec.set) {
-        let header = quipu_calc::syntax::unquoted(&name).unwrap_or(name);
-        let exact = schema.columns.iter().find(|column| column.name.trim() == header.trim());
-        // If a formula reads the same name that it assigns, the name must refer to an existing column, so match the
-        // header case-insensitively.
-        let reads_itself = quipu_calc::table::words(&formula).any(|word| word == header);
-        let column = exact.or_else(|| {
-            if !reads_itself {
-                return None;
-            }
-            quipu_calc::table::similar_column(schema, &header).map(|index| &schema.columns[index])
-        });
-        let name = column.map_or(header, |column| column.variable.clone());
+        let name = quipu_calc::names::set_variable(schema, &name, &formula);
         if spec.set.insert(name.clone(), formula).is_some() {
             return Err(PlanError::new(Code::BadName, format!("the name {name} is given to two formulas")));
         }

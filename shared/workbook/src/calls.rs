@@ -11,7 +11,7 @@ use quipu_calc::ordering::{formula_of, is_computation, row_variable, variable_na
 use quipu_calc::totals::{PassCall, calls_of, check_nesting};
 use quipu_calc::windows::{ROW_NUMBER, reads_row_number};
 use quipu_formula::FormulaType;
-use quipu_spec::job::{ColumnType, JobKind, JobSpec};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, RowDraws};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
 use std::collections::HashSet;
 
@@ -60,6 +60,7 @@ impl CellGraph<'_> {
         let (book, schema) = (self.book, self.schemas.input.clone().unwrap_or_else(no_schema));
         let (formula, name) = (String::new(), String::new());
         let mut job = JobSpec::new(JobKind::Map { formula, condition: None, name, schema, input: no_input() });
+        job.draws = Some(RowDraws { seed: 0, variables: book.model.indexed().cloned().collect() });
         job.symbols = book.symbols.clone();
         job.bindings = book.variables.iter().map(|(name, (_, value))| (name.clone(), value.clone())).collect();
         job.rename = book.edits.get(ROWS).map(|edits| edits.rename.clone()).unwrap_or_default();
@@ -72,7 +73,7 @@ impl CellGraph<'_> {
                 job.lets.insert(node.cell.name.clone(), text.text.clone());
                 continue;
             }
-            if node.cell.kind == BookCellKind::Reduce {
+            if matches!(node.cell.kind, BookCellKind::Reduce | BookCellKind::Over | BookCellKind::Draw) {
                 job.lets.insert(node.cell.name.clone(), "true".into());
             }
             let texts = node.texts.iter().enumerate();
@@ -108,6 +109,9 @@ impl CellGraph<'_> {
         if names.is_empty() {
             let inputs = self.schemas.input.iter().flat_map(|schema| &schema.columns);
             let kept = inputs.map(|column| &column.variable).filter(|name| !book.set.contains_key(*name));
+            if book.generates_rows() {
+                names.extend(book.model.columns().map(String::as_str));
+            }
             names.extend(kept.chain(book.set.keys()).map(String::as_str));
         }
         let dropped = book.edits.get(ROWS).into_iter().flat_map(|edits| &edits.drop);

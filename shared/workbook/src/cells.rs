@@ -10,6 +10,7 @@ use quipu_calc::lookup::{JoinColumns, check_keys};
 use quipu_calc::names::add_columns;
 use quipu_calc::totals::PassCall;
 use quipu_engine::Plan;
+use quipu_engine::source::drawn_type;
 use quipu_formula::{Definitions, Formula, FormulaError, NameTable, Symbols, constant, viewed_column};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -71,6 +72,10 @@ pub enum BookCellKind {
     Group,
     /// A reduction, of all rows or by group.
     Reduce,
+    /// An axis.
+    Over,
+    /// A random variable.
+    Draw,
 }
 
 quipu_spec::named!(BookCellKind {
@@ -82,6 +87,8 @@ quipu_spec::named!(BookCellKind {
     Lookup = "lookup",
     Group = "group",
     Reduce = "reduce",
+    Over = "over",
+    Draw = "draw",
 });
 
 /// A cell with the state that planning needs.
@@ -139,8 +146,15 @@ pub(crate) struct CellGraph<'b> {
     pub(crate) errors: Vec<BookError>,
     /// The functions and names that are used to parse formulas over aggregates.
     pub(crate) result_definitions: Arc<Definitions>,
+    /// The names of the indexed draws.
+    indexed: HashSet<&'b String>,
     /// The total number of nodes in the formulas parsed so far.
     pub(crate) size: usize,
+}
+
+/// Whether a name is, or could be, that of a cell which formulas cannot read.
+pub(crate) fn is_internal(name: &str) -> bool {
+    name.starts_with('(') && name.ends_with(')') && (name.contains(' ') || [WHERE, UNIQUE, ORDER].contains(&name))
 }
 
 /// Returns the name of the cell that holds the keys of a group.
@@ -170,11 +184,13 @@ pub(crate) fn value_name(group: &str, value: &str) -> String {
 impl<'b> CellGraph<'b> {
     pub(crate) fn new(book: &'b Workbook, schemas: &'b BookSchemas, limits: &'b FormulaLimits) -> Self {
         let (nodes, by_name, order, errors) = (Vec::new(), HashMap::new(), Vec::new(), book.errors.clone());
-        let result_definitions = Arc::default();
-        let mut graph = Self { book, schemas, limits, nodes, by_name, order, errors, result_definitions, size: 0 };
+        let (result_definitions, indexed) = (Arc::default(), book.model.indexed().map(|draw| &draw.name).collect());
+        let mut graph =
+            Self { book, schemas, limits, nodes, by_name, order, errors, result_definitions, indexed, size: 0 };
         graph.add_formulas();
         graph.add_groups();
         graph.add_lookups();
+        graph.add_model();
         graph.add_keys_of_rows();
         graph.add_edits_of_groups();
         if graph.add_calls() && graph.parse() {
@@ -334,8 +350,9 @@ impl<'b> CellGraph<'b> {
             if !self.fits(self.nodes.len() + values.len(), at) {
                 return;
             }
+            let is_taken = self.by_name.contains_key(owner) || book.model.names().any(|name| name == owner);
             for column in values.iter().map(|index| &schema.columns[*index]) {
-                let short = (values.len() == 1 && !self.by_name.contains_key(owner)).then(|| owner.clone());
+                let short = (values.len() == 1 && !is_taken).then(|| owner.clone());
                 for name in short.into_iter().chain([format!("{owner}.{}", column.variable)]) {
                     let node = self.add(&name, BookCellKind::Lookup, at, &[]);
                     (node.owner, node.cell.ty, node.reads) = (owner, Some(column.ty), vec![keys]);
@@ -349,9 +366,12 @@ impl<'b> CellGraph<'b> {
         self.schemas.input.iter().for_each(|schema| add_columns(&mut table, "", schema));
         self.schemas.lookups.iter().for_each(|(name, schema)| add_columns(&mut table, &format!("{name}."), schema));
         for BookCell { name, kind, .. } in self.nodes.iter().map(|node| &node.cell) {
-            if (*kind == BookCellKind::Set || table.column(name).is_none()) && !name.starts_with('(') {
+            if (*kind == BookCellKind::Set || table.column(name).is_none()) && !is_internal(name) {
                 table.add_variable(name);
             }
+        }
+        for draw in self.book.model.indexed() {
+            table.add_indexed(&draw.name, drawn_type(draw).unwrap_or(ColumnType::Float), None);
         }
         table
     }
@@ -366,8 +386,10 @@ impl<'b> CellGraph<'b> {
         let definitions = definitions.with_names(self.name_table());
         for id in 0..self.nodes.len() {
             for text in std::mem::take(&mut self.nodes[id].texts) {
-                let is_row_formula =
-                    matches!(self.nodes[id].cell.kind, BookCellKind::Let | BookCellKind::Set | BookCellKind::Where);
+                let is_row_formula = matches!(
+                    self.nodes[id].cell.kind,
+                    BookCellKind::Let | BookCellKind::Set | BookCellKind::Where | BookCellKind::Draw
+                );
                 let header = if is_row_formula { None } else { definitions.name_table().column_named(&text.text) };
                 let source = header.map_or(&text.text, |column| &column.variable);
                 match Formula::parse_named(self.nodes[id].scope.unwrap_or_default(), source, self.limits, &definitions)
@@ -463,6 +485,11 @@ impl<'b> CellGraph<'b> {
                 self.refuse_as(&at, Code::WrongType, Code::ConditionNotBoolean, message.into());
             }
             BookCellKind::Let | BookCellKind::Set | BookCellKind::Where => node.cell.ty = first,
+            BookCellKind::Draw => {
+                node.cell.ty = node.cell.ty.or(first);
+                node.is_untyped &= node.cell.ty.is_none();
+                self.check_draw(id);
+            }
             BookCellKind::Reduce => self.check_value(id),
             BookCellKind::Group => self.check_call(id),
             BookCellKind::Lookup if !node.types.is_empty() => self.check_lookup(id),
@@ -515,6 +542,8 @@ impl<'b> CellGraph<'b> {
             let read = self.resolve(id, name).map(|read| (self.nodes[read].cell.ty, self.nodes[read].is_untyped));
             match (self.book.variables.get(name), read) {
                 (Some((_, value)), _) => bindings.push((name.clone(), value.clone())),
+                // The variable of an indexed draw holds the counter from which its elements are computed.
+                _ if self.indexed.contains(name) => columns.push((name.clone(), ColumnType::Int)),
                 (_, Some((Some(ty), _))) => columns.push((name.clone(), ty)),
                 (_, Some((None, true))) => {
                     let message = format!("{name} can't be read by a formula: it is not one value of one type");
@@ -532,7 +561,7 @@ impl<'b> CellGraph<'b> {
         symbols.variables.extend(unsure);
         if has_unknown && self.errors.len() < ERRORS_MAX {
             let named = self.nodes.iter().filter(|node| node.caller.is_none());
-            let cells = named.map(|node| &node.cell).filter(|cell| !cell.name.starts_with('('));
+            let cells = named.map(|node| &node.cell).filter(|cell| !is_internal(&cell.name));
             let others = cells.take(CANDIDATES_MAX).filter(|cell| !formula.variables().contains(&cell.name));
             symbols.variables.extend(others.map(|cell| (cell.name.clone(), cell.ty)));
         }

@@ -1,4 +1,4 @@
-//! Workbooks: TOML files of formulas, lookups and reductions that refer to each other.
+//! Workbooks: TOML files of formulas, draws, lookups and reductions that refer to each other.
 //!
 //! Start with [`Workbook::read`], which parses the text and records the span of each item. [`Workbook::plan`] orders
 //! the cells, infers their types, and then plans the passes over the table. Each [`BookPass`] is a query, and later
@@ -9,6 +9,7 @@
 mod calls;
 mod cells;
 mod key_totals;
+mod model;
 mod plan;
 mod query;
 mod read;
@@ -22,6 +23,9 @@ pub use plan::{BookPass, BookPlan};
 pub use query::value_of_earlier_pass;
 pub use schema::json_schema;
 
+use model::{BookModel, SENSITIVITY};
+use quipu_calc::lower::no_schema;
+use quipu_calc::names::set_variable;
 use quipu_formula::{FormulaError, become_type};
 use quipu_spec::error::{Code, CodeText};
 use quipu_spec::job::{OnError, Scalar, SortKey, SymbolPolicy, TableSchema};
@@ -53,6 +57,7 @@ pub struct Workbook {
     /// The names that formulas may use, including the functions of `define`.
     symbols: SymbolPolicy,
     variables: BTreeMap<String, (BookSpan, Scalar)>,
+    model: BookModel,
     lets: BTreeMap<String, BookText>,
     set: BTreeMap<String, BookText>,
     condition: Option<BookText>,
@@ -156,6 +161,7 @@ pub struct BookTest {
     pub expected: BTreeMap<String, BookText>,
     /// The relative tolerance for comparing a float with its expected value.
     pub tolerance: f64,
+    at: BookSpan,
 }
 
 /// The schemas of a workbook's tables. If a schema is missing, any name that could be one of its columns is accepted.
@@ -276,7 +282,11 @@ impl Workbook {
         let having = self.edits.values().flat_map(|edits| &edits.having);
         let all = all.chain(&self.select).chain(self.unique.iter().flat_map(|(_, keys)| keys)).chain(having);
         let sorted = self.order_by.iter().chain(self.edits.values().flat_map(|edits| &edits.sort));
-        all.map(|formula| formula.text.as_str()).chain(sorted.map(|own| own.key.column.as_str()))
+        let drawn = self.model.draws.iter().flat_map(|(_, draw)| draw.formulas()).map(String::as_str);
+        all.chain(&self.model.until)
+            .map(|formula| formula.text.as_str())
+            .chain(drawn)
+            .chain(sorted.map(|own| own.key.column.as_str()))
     }
 
     /// Returns the text of every group key, every key of `unique`, and every equality key of a lookup.
@@ -305,6 +315,21 @@ impl Workbook {
         keys
     }
 
+    /// Replaces each key of `[set]` with the name by which formulas read its column.
+    fn with_set_variables(&self, schemas: &BookSchemas) -> Self {
+        let (mut book, unknown) = (self.clone(), no_schema());
+        for (key, formula) in std::mem::take(&mut book.set) {
+            let (name, at) =
+                (set_variable(schemas.input.as_ref().unwrap_or(&unknown), &key, &formula.text), formula.at.clone());
+            if name.trim().is_empty() || cells::is_internal(&name) {
+                book.refuse(&at, Code::BadName, format!("a column of a workbook cannot have the name {name:?}"));
+            } else if book.set.insert(name.clone(), formula).is_some() {
+                book.refuse(&at, Code::BadName, format!("the name {name} is given to two formulas"));
+            }
+        }
+        book
+    }
+
     /// Replaces each column header in `select` with that column's variable name. A name that the workbook defines takes
     /// precedence over a header.
     fn with_selected_variables(&self, schemas: &BookSchemas) -> Cow<'_, Self> {
@@ -324,12 +349,15 @@ impl Workbook {
     }
 
     /// Returns the names of the results, the main one first: `rows` if the workbook computes or selects columns, then
-    /// `[reduce]`, then the groups.
+    /// `[reduce]`, then the groups. In a sample, `sensitivity` comes first, and `rows` last.
     pub fn results(&self) -> Vec<String> {
         let has_columns = !(self.set.is_empty() && self.select.is_empty());
         let has_rows = has_columns || self.edits.contains_key(ROWS) || self.groups.is_empty();
         let mut names: Vec<String> = self.groups.keys().cloned().chain(has_rows.then(|| ROWS.to_owned())).collect();
-        names.sort_by_key(|name| (name != ROWS, name != REDUCE));
+        names.sort_by_key(|name| ((name == ROWS) == self.model.rows.is_some(), name != REDUCE));
+        if self.model.sensitivity {
+            names.insert(0, SENSITIVITY.to_owned());
+        }
         names
     }
 

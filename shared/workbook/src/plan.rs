@@ -4,6 +4,7 @@ use super::cells::CellGraph;
 use super::query::PASS_PREFIX;
 use super::steps::PassKey;
 use super::{BookCell, BookError, BookSchemas, BookSpan, REDUCE, ROWS, Workbook};
+use quipu_calc::lower::no_schema;
 use quipu_calc::program::{CompileError, JobProgram};
 use quipu_calc::totals::with_placeholders;
 use quipu_spec::error::Code;
@@ -113,7 +114,13 @@ impl BookPass {
 impl Workbook {
     /// Checks the whole workbook, and plans the passes that compute the `wanted` results.
     pub fn plan(&self, schemas: &BookSchemas, wanted: &[String], limits: &FormulaLimits) -> BookPlan {
-        let book = self.with_selected_variables(schemas);
+        let mut book = self.with_set_variables(schemas);
+        let generated = self.generates_rows().then(|| BookSchemas { input: Some(no_schema()), ..schemas.clone() });
+        if generated.is_some() && (schemas.input.is_some() || !self.input.paths.is_empty()) {
+            book.refuse(&self.input.at, Code::BadWorkbook, "a workbook with sample.rows or [over] has no input table");
+        }
+        let schemas = generated.as_ref().unwrap_or(schemas);
+        let book = book.with_selected_variables(schemas);
         let mut graph = CellGraph::new(&book, schemas, limits);
         graph.check_results(wanted);
         let input = if graph.knows_tables() && graph.errors.is_empty() { schemas.input.as_ref() } else { None };
@@ -135,7 +142,7 @@ impl CellGraph<'_> {
         let edited = book.edits.iter().map(|(name, edits)| (name, &edits.at));
         let known = book.results().join(", ");
         for (name, at) in named.map(|(name, text)| (name, &text.at)).chain(asked).chain(edited) {
-            if name != ROWS && !book.groups.contains_key(name) && !book.is_partial {
+            if !book.has_columns(name) && !book.groups.contains_key(name) && !book.is_partial {
                 let is_list = ["sort", "drop"].contains(&name.as_str());
                 let hint = if is_list { format!("; the option {name} takes a list") } else { String::new() };
                 self.refuse(at, Code::BadName, format!("there is no result {name:.80}, only {known:.200}{hint}"));
@@ -205,9 +212,11 @@ impl CellGraph<'_> {
         let formula_span = match error {
             CompileError::Formula { text, error } => {
                 let having = edits.into_iter().flat_map(|edits| &edits.having);
-                let mut formulas = having.chain(self.nodes.iter().flat_map(|node| &node.texts));
+                let mut formulas =
+                    having.chain(&book.model.until).chain(self.nodes.iter().flat_map(|node| &node.texts));
                 formulas.find(|own| own.text == *text).map(|own| book.span_of(own, error))
             }
+            CompileError::Spec { code: Code::BadDraw, .. } => Some(book.model.at.clone()),
             CompileError::Spec { .. } => None,
         };
         let result_span = edits.map(|edits| &edits.at).or(book.groups.get(result).map(|group| &group.at));

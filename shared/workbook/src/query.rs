@@ -63,6 +63,7 @@ impl CellGraph<'_> {
         earlier: &[(&BookPass, &[usize])],
     ) -> Result<JobSpec, CompileError> {
         let (book, mut query) = (self.book, self.query(input, draft));
+        self.add_model_to(&mut query, draft)?;
         let mut lookups = BTreeMap::new();
         for (maker, values) in earlier {
             let keys = maker.schema.columns.iter().zip(&maker.spec.by);
@@ -103,7 +104,7 @@ impl CellGraph<'_> {
         let name = format!("{}: {result}", book.files[0].0);
         let unique = self.by_name.get(UNIQUE).map(|id| &self.nodes[*id].texts);
         let mut query = Query {
-            table: Some(TableSource::new("input")),
+            table: (!book.generates_rows()).then(|| TableSource::new("input")),
             column: Some(result.clone()),
             filter: book.condition.as_ref().map(|condition| condition.text.clone()),
             unique: unique.map(|keys| keys.iter().map(|key| key.text.clone()).collect()),
@@ -120,7 +121,7 @@ impl CellGraph<'_> {
             let named = || [(cell.name.clone(), cell.formula.clone())];
             match cell.kind {
                 // Only `set` can replace a column.
-                BookCellKind::Set if result == ROWS || scope.is_some() => query.set.extend(named()),
+                BookCellKind::Set if book.has_columns(result) || scope.is_some() => query.set.extend(named()),
                 BookCellKind::Let | BookCellKind::Set => query.lets.extend(named()),
                 BookCellKind::Var => query.variables.push((cell.name.clone(), book.variables[&cell.name].1.clone())),
                 _ => {}
@@ -139,6 +140,9 @@ impl CellGraph<'_> {
             query.select = book.select.iter().map(|column| column.text.clone()).collect();
             if draft.makes.is_empty() {
                 query.select = input.columns.iter().map(|column| column.variable.clone()).collect();
+                if book.generates_rows() {
+                    query.select.extend(book.model.columns().cloned());
+                }
             }
         }
         if let Some(edits) = book.edits.get(result)
@@ -169,7 +173,7 @@ impl CellGraph<'_> {
         let types = self.by_name.get(&keys_name(&draft.result)).map_or(&[][..], |id| &self.nodes[*id].types);
         let keys = key_names(spec).into_iter().zip(types).enumerate();
         let keys = keys.map(|(index, (name, ty))| (name, format!("{GROUP_KEY}{index}"), *ty));
-        let made = if spec.reduces() { self.made_by(draft) } else { Vec::new() };
+        let made = if self.book.has_columns(&draft.result) { Vec::new() } else { self.made_by(draft) };
         let values = made.into_iter().map(|id| (self.column_of(id), self.column_of(id), self.nodes[id].cell.ty));
         let columns = keys
             .chain(values)

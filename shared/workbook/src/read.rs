@@ -1,5 +1,7 @@
 //! Parses a workbook from TOML. Parsing continues after an error, so that all errors are reported together.
 
+mod model;
+
 use super::schema::DIALECT;
 use super::values::is_one_aggregate;
 use super::{
@@ -19,6 +21,8 @@ use std::str::FromStr;
 use toml_edit::{Array, ImDocument, Item, TableLike, Value};
 
 const CHARACTER: &str = "one ASCII character, or tab";
+const LOOKUP_USAGE: &str = "a lookup has a `file`, and a `key` or one of `as_of` and `from`";
+const TEST_USAGE: &str = "a test has an `input`, and a result to `expect`, such as expect.rows";
 
 /// Returns a string or an integer as text. A list with one such item is accepted too.
 fn option_text(entry: &TomlEntry<'_>) -> Option<String> {
@@ -78,6 +82,7 @@ impl<'a> BookReader<'a> {
 
     fn finish(mut self, name: &str, text: &str) -> Workbook {
         self.file(name, text);
+        self.check_model();
         self.book
     }
 
@@ -130,12 +135,16 @@ impl<'a> BookReader<'a> {
             "input" => self.input(entry),
             "output" => self.entries(entry).iter().for_each(|entry| self.output(entry)),
             REDUCE => self.group(entry),
-            "vars" | "let" | "set" | "lookup" | "group" | "test" => {
+            "sample" => {
+                self.book.model.at = entry.at.clone();
+                self.entries(entry).iter().for_each(|entry| self.sample_option(entry));
+            }
+            "vars" | "over" | "draw" | "let" | "set" | "lookup" | "group" | "test" => {
                 self.entries(entry).iter().for_each(|named| self.named(entry.key, named));
             }
             _ => self.unknown(
                 entry,
-                "include, where, unique, order_by, define, on_error, division, exact, vars, input, lookup, let, set, reduce, group, output, test",
+                "include, where, unique, order_by, define, on_error, division, exact, vars, input, over, draw, sample, lookup, let, set, reduce, group, output, test",
             ),
         }
     }
@@ -146,7 +155,10 @@ impl<'a> BookReader<'a> {
         let name = entry.key.to_owned();
         match section {
             "test" => self.test(entry),
-            _ if !self.is_name(entry) => {}
+            // A column may have any name.
+            _ if (section != "set" || name == "where") && !self.is_name(entry) => {}
+            "over" => self.axis(entry),
+            "draw" => self.draw(entry),
             "vars" => {
                 let value = self.scalar(entry).unwrap_or(Scalar::Empty);
                 self.book.variables.insert(name, (entry.at.clone(), value));
@@ -283,8 +295,8 @@ impl<'a> BookReader<'a> {
                 _ => self.table_option(&entry, &mut lookup.table, "file, key, as_of, from, to, columns, missing"),
             }
         }
-        if section.item.get("file").is_none() || (keys.is_empty() && ordered.is_empty()) || ordered.len() > 1 {
-            self.refuse(&section.at, "a lookup has a `file`, and a `key` or one of `as_of` and `from`".into());
+        if section.item.get("file").is_none() || ordered.len() > 1 {
+            self.refuse(&section.at, LOOKUP_USAGE.into());
         }
         lookup.join.keys = keys.iter().map(|key| LookupKey::parse(&key.text)).collect();
         lookup.join.as_of = ordered.first().map(|key| LookupKey::parse(&key.text));
@@ -362,7 +374,7 @@ impl<'a> BookReader<'a> {
     }
 
     fn test(&mut self, section: &TomlEntry<'_>) {
-        let mut test = BookTest::default();
+        let mut test = BookTest { at: section.at.clone(), ..BookTest::default() };
         for entry in self.entries(section) {
             match entry.key {
                 "input" => test.input = self.text(&entry).unwrap_or_default().text,
@@ -380,8 +392,8 @@ impl<'a> BookReader<'a> {
                 _ => self.unknown(&entry, "input, lookup, vars, expect, tolerance"),
             }
         }
-        if test.input.is_empty() || test.expected.is_empty() {
-            self.refuse(&section.at, "a test has an `input`, and a result to `expect`, such as expect.rows".into());
+        if test.expected.is_empty() {
+            self.refuse(&section.at, TEST_USAGE.into());
         }
         self.book.tests.insert(section.key.to_owned(), test);
     }

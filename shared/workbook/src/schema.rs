@@ -95,6 +95,16 @@ pub fn json_schema() -> Value {
         "by": texts("The keys, each a formula or NAME = FORMULA; without them, the group's name."),
         "having": text("Groups for which this formula is not true are not written."),
     });
+    let sample = json!({
+        "rows": { "type": "number", "minimum": 1, "description": "The number of draws; with until, the most." },
+        "seed": { "type": ["integer", "string"], "minimum": 0, "description": "The seed of all draws." },
+        "method": { "enum": ["random", "latin", "sobol"], "description": "How the draws are spread." },
+        "correlate": texts("Pairs such as a,b=0.7, or a .csv file with a matrix."),
+        "errors": { "type": "boolean", "description": "Add standard errors and 95 % intervals to the results." },
+        "replicates": { "type": "integer", "minimum": 2, "description": "Take errors from this many independent parts." },
+        "until": text("Stop once this formula over the main result is true, such as stderr(p) < 0.01 * p."),
+        "sensitivity": { "type": "boolean", "description": "Compute the Sobol indices of the columns of [set]." },
+    });
     let output = json!({ "select": texts("The columns of the rows.") });
     let keys = json!({
         "include": texts("Files whose entries belong to this workbook."),
@@ -111,6 +121,9 @@ pub fn json_schema() -> Value {
         "exact": { "type": "boolean", "description": "Round sums and means once, from exact values." },
         "vars": variables,
         "input": table(json!({ "paths": texts("The files of the table.") })),
+        "over": named(json!({ "type": ["string", "array"], "description": "An axis such as 0:1/11, or its values." })),
+        "draw": named(text("A distribution, such as normal(0, 1).")),
+        "sample": section(sample, false.into()),
         "lookup": named(lookup),
         "let": named(text("A formula that others may read.")),
         "set": named(text("A formula that is a column of the rows.")),

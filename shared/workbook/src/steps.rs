@@ -7,7 +7,7 @@
 //! functions are left to the job planner.
 
 use super::cells::{CellGraph, ORDER, UNIQUE, WHERE, edits_name, keys_name, value_name};
-use super::{BookCellKind, BookSpan, ROWS};
+use super::{BookCellKind, BookSpan};
 use quipu_spec::error::Code;
 use quipu_spec::job::TableSchema;
 use std::cmp::Reverse;
@@ -45,8 +45,11 @@ impl CellGraph<'_> {
         let (mut done, mut size) = (BTreeMap::new(), 0);
         while let Some((key, mut draft)) = open.pop_last() {
             draft.result.clone_from(&key.result);
-            let mut made: Vec<usize> =
-                if key.result == ROWS { Vec::new() } else { Vec::from_iter(draft.makes.iter().copied()) };
+            let mut made: Vec<usize> = if self.book.has_columns(&key.result) {
+                Vec::new()
+            } else {
+                Vec::from_iter(draft.makes.iter().copied())
+            };
             while let Some(id) = made.pop() {
                 made.extend(self.nodes[id].siblings.iter().filter(|sibling| draft.makes.insert(**sibling)));
             }
@@ -93,8 +96,11 @@ impl CellGraph<'_> {
         };
         let makes: BTreeSet<usize> = names.iter().map(|name| self.by_name[name]).collect();
         let edits_depth = self.by_name.get(&edits_name(result)).map(|id| self.nodes[*id].depth + 1);
-        let depth =
-            if result == ROWS { None } else { makes.iter().map(|id| self.nodes[*id].depth).chain(edits_depth).max() };
+        let depth = if self.book.has_columns(result) {
+            None
+        } else {
+            makes.iter().map(|id| self.nodes[*id].depth).chain(edits_depth).max()
+        };
         let is_edited = self.book.edits.contains_key(result);
         let key = PassKey { depth: depth.unwrap_or(usize::MAX), result: result.to_owned(), is_edited };
         (key, PassDraft { is_wanted: true, makes, ..PassDraft::default() })
@@ -104,10 +110,12 @@ impl CellGraph<'_> {
     /// needs the keys of that value's group rather than the value's arguments.
     fn needs(&self, draft: &PassDraft) -> BTreeSet<usize> {
         let row_cells = [WHERE, UNIQUE, ORDER].into_iter().filter_map(|name| self.by_name.get(name));
-        let mut open: Vec<usize> = match draft.result.as_str() {
-            ROWS => draft.makes.iter().chain(row_cells).copied().collect(),
-            _ => draft.makes.iter().flat_map(|id| &self.nodes[*id].reads).copied().collect(),
-        };
+        let mut open = self.generated_cells();
+        if self.book.has_columns(&draft.result) {
+            open.extend(draft.makes.iter().chain(row_cells));
+        } else {
+            open.extend(draft.makes.iter().flat_map(|id| &self.nodes[*id].reads));
+        }
         if draft.is_wanted {
             open.extend(self.by_name.get(&edits_name(&draft.result)));
         }

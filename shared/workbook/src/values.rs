@@ -9,7 +9,7 @@ use quipu_formula::{Formula, NameTable, Symbols};
 use quipu_reduce::{aggregate_name, parse_aggregates, result_type, split_name};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{Aggregate, ColumnType, Reduction, SymbolPolicy};
+use quipu_spec::job::{Aggregate, ColumnType, Reduction, SymbolPolicy, error_columns};
 
 const USAGE: &str = "write one aggregate such as sum(price * qty), or a formula over aggregates";
 
@@ -126,6 +126,12 @@ impl<'b> CellGraph<'b> {
         let mut table = NameTable::default();
         let formulas = self.nodes.iter().flat_map(|node| &node.value).filter(|value| value.formula.is_some());
         formulas.flat_map(|value| &value.aggregates).for_each(|one| table.add_variable(&aggregate_name(one)));
+        if self.book.model.has_errors() {
+            for value in self.nodes.iter().flat_map(|node| &node.value) {
+                let names = value.aggregates.iter().map(aggregate_name).chain([value.name.to_owned()]);
+                names.flat_map(|name| error_columns(&name)).for_each(|name| table.add_variable(&name));
+            }
+        }
         table
     }
 
@@ -169,6 +175,8 @@ impl<'b> CellGraph<'b> {
             // already reported.
             columns.push((sibling.value.as_ref()?.name.to_owned(), sibling.cell.ty));
         }
+        let errors = Vec::from_iter(columns.iter().flat_map(|(name, _)| error_columns(name)));
+        columns.extend(errors.into_iter().map(|name| (name, Some(ColumnType::Float))));
         let key_types = self.by_name.get(&keys_name(node.owner)).map_or(&[][..], |keys| &self.nodes[*keys].types);
         for (index, key) in book.groups[node.owner].by.iter().map(|key| self.group_key(key)).enumerate() {
             let name = key.name.unwrap_or_else(|| bare_key(&key.formula));

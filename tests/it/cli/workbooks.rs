@@ -166,7 +166,7 @@ fn hostile_workbooks_are_refused() {
         ("where = 'x > m'\nreduce.m = 'mean(x)'".into(), "(where) reads m reads (where)"),
         ("let.a = '1'\nreduce.a = 'count'".into(), "a is a name of [let] already"),
         ("vars.x = 1".into(), "x is a name of [input] already"),
-        ("set.'k.n' = '1'".into(), "a name begins with a letter"),
+        ("let.'k.n' = '1'".into(), "a name begins with a letter"),
         ("set.y = 'h + 1'\nreduce.h = 'argmax(x)'".into(), "h can't be read"),
         ("include = 'lib/loop.toml'".into(), "b.toml includes lib/loop.toml includes b.toml"),
         ("include = 'lib/../../x.toml'".into(), "not in the directory"),
@@ -260,8 +260,13 @@ fn workbook_json_schema_lists_exactly_the_accepted_keys() {
     let schema: Value = serde_json::from_str(&Desk::new("").run("check --schema").ok()).unwrap();
     let each = |name: &str| &schema["properties"][name]["additionalProperties"];
     let input = &schema["properties"]["input"];
-    for (path, section) in [("", &schema), ("input.", input), ("lookup.l.", each("lookup")), ("test.t.", each("test"))]
-    {
+    for (path, section) in [
+        ("", &schema),
+        ("input.", input),
+        ("sample.", &schema["properties"]["sample"]),
+        ("lookup.l.", each("lookup")),
+        ("test.t.", each("test")),
+    ] {
         let keys: Vec<&str> = section["properties"].as_object().unwrap().keys().map(String::as_str).collect();
         let error = Desk::new(&format!("{path}other = 1")).run("check b.toml").fails(65);
         assert!(error.contains(&format!("known here: {}\n", keys.join(", "))), "{keys:?}: {error}");

@@ -102,6 +102,9 @@ impl OpenBook {
     pub fn check_lookups(&mut self, session: &Session) -> Result<(), Failure> {
         for (name, input) in &self.tables.lookups {
             let own = self.book.lookups[name].clone();
+            if own.join.compared().next().is_none() {
+                continue;
+            }
             let loaded = session.planner.opener.load_lookup(input, &own.join)?;
             if let Err(error) = loaded.check(name, session.formula_limits.effective().lookup_bytes_max) {
                 self.book.refuse(&own.table.at, error.code(), error.to_string());

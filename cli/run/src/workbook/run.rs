@@ -91,11 +91,15 @@ impl WorkbookCommand {
 
 impl OpenBook {
     async fn hand_over(&self, session: &Session) -> Result<WorkbookTables, Failure> {
-        let Some(input) = &self.tables.table else {
-            return Err(Failure::usage("the workbook names no table").hint("give one as INPUT, or as input.paths"));
-        };
         let Session { planner, signals, .. } = session;
-        let input = Some(signals.interruptible(planner.provide_table(input)).await?);
+        let input = match &self.tables.table {
+            Some(input) => Some(signals.interruptible(planner.provide_table(input)).await?),
+            None if self.book.generates_rows() => None,
+            None => {
+                let hint = "give one as INPUT, or as input.paths; a sample needs sample.rows";
+                return Err(Failure::usage("the workbook names no table").hint(hint));
+            }
+        };
         let mut tables = WorkbookTables { input, ..WorkbookTables::default() };
         for (name, table) in &self.tables.lookups {
             tables.lookups.insert(name.clone(), signals.interruptible(planner.provide_lookup(table)).await?);
@@ -120,7 +124,9 @@ impl ResultWriter<'_> {
     }
 
     /// Runs a job and streams its output to the destination of `output`.
-    async fn write(&mut self, pass: &BookPass, spec: JobSpec, output: &RowsPlan) -> Result<Destination, Failure> {
+    async fn write(&mut self, pass: &BookPass, spec: JobSpec, output: RowsPlan) -> Result<Destination, Failure> {
+        let (output, spec) =
+            output.charted(self.jobs.session, self.jobs.with_options(spec), self.jobs.args.job.no_wait).await?;
         let (mut encoder, mut out) = output.open(self.jobs.session, &spec)?;
         self.jobs.run(JobSpec { format: output.rows(), ..spec }, pass.limit, encoder.as_mut(), &mut out).await?;
         Ok(out)
@@ -144,7 +150,7 @@ impl PassRunner for ResultWriter<'_> {
     async fn run(&mut self, pass: &BookPass, spec: JobSpec) -> Result<Self::Output, Failure> {
         let output = self.take_output(pass)?;
         if pass.number < self.passes {
-            return self.write(pass, spec, &output).await.map(Some);
+            return self.write(pass, spec, output.limited(pass.limit)).await.map(Some);
         }
         // This is the last pass, so no later failure can invalidate its output. Run and commit it as `map` does.
         let spec = self.jobs.with_options(JobSpec { format: output.rows(), ..spec });
@@ -169,7 +175,7 @@ impl PassRunner for ResultWriter<'_> {
         if pass.result != REDUCE && output.rows() != RowFormat::Ndjson {
             // The groups are stored as NDJSON. Run a job that converts them to the requested format, which avoids
             // reading the input again.
-            return self.write(pass, pass.copy_job(table), &output).await.map(Some);
+            return self.write(pass, pass.copy_job(table), output).await.map(Some);
         }
         let (mut encoder, mut out) = output.open(self.jobs.session, &spec)?;
         let written = encoder.push(&bytes, &mut out).and_then(|()| encoder.finish(&mut out));

@@ -49,7 +49,7 @@ async fn run_one(open: &OpenBook, test: &BookTest, jobs: &mut BookJobs<'_>) -> R
         return Err(Failure::usage(format!("the workbook has no lookup {name}")));
     }
     let (mut tables, mut files) = (WorkbookTables::default(), Vec::new());
-    for (name, table) in book.tables() {
+    for (name, table) in book.tables().into_iter().filter(|(name, _)| name.is_some() || !book.generates_rows()) {
         if let Some(text) = name.as_ref().map_or(Some(&test.input), |name| test.lookups.get(name)) {
             tables
                 .add_inline(name.as_deref(), &table, text.clone())

@@ -52,7 +52,7 @@ impl CheckArgs {
             return if plan.errors.is_empty() { Ok(()) } else { Err(Failure::silent(Exit::Data)) };
         }
         require_valid(&session, &plan)?;
-        if open.schemas.input.is_none() {
+        if open.schemas.input.is_none() && !open.book.generates_rows() {
             session.ui.alert("there is no table, so column names were not checked; give one as INPUT");
         }
         print(&format_args!("{}: {} cells, no errors", path.display(), plan.cells.len()))

@@ -17,9 +17,9 @@ use quipu_run::workbook::{WorkbookCommand, print};
 use quipu_spec::job::Scalar;
 use std::path::PathBuf;
 
-/// Run a workbook: a TOML file of formulas, lookups, totals and groups that refer to each other
+/// Run a workbook: a TOML file of formulas, draws, lookups, totals and groups that refer to each other
 ///
-/// Its results are `rows`, `reduce` and each group. Those with a file under `[output]` are written there once all
+/// Its results are `rows`, `reduce`, `sensitivity` and each group. Those with a file under `[output]` are written there once all
 /// passes have succeeded. If there is none, or with --show, -o or -O, one result is written as by `quipu map`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
@@ -46,7 +46,7 @@ pub struct WorkbookArgs {
     #[arg(short = 'v', long = "var", value_name = "NAME=VALUE", value_parser = parse::binding)]
     vars: Vec<(String, Scalar)>,
 
-    /// Compute only this result: rows, reduce, or the name of a group
+    /// Compute only this result: rows, reduce, sensitivity, or the name of a group
     #[arg(long, value_name = "RESULT")]
     show: Option<String>,
 
