@@ -5,11 +5,11 @@ use quipu_api::workbook::EmptyColumns;
 use quipu_calc::program::{CompileError, JobProgram};
 use quipu_calc::table::words;
 use quipu_calc::totals::{has_earlier_pass, with_placeholders};
-use quipu_calc::workbook::{BookSchemas, Workbook};
 use quipu_dataset::words_of;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableColumn};
 use quipu_spec::lookup::LookupJoin;
+use quipu_workbook::{BookSchemas, Workbook};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
 

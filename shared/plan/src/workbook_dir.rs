@@ -2,11 +2,11 @@
 
 use crate::{JobTables, OpenTable, PlanError, TableOpener, fit_empty_workbook_columns, workbook_table_use};
 use quipu_api::workbook::WorkbookTables;
-use quipu_calc::workbook::{BookTable, Workbook};
 use quipu_dataset::TableUse;
 use quipu_spec::error::{Code, ServiceError};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::query::TableSource;
+use quipu_workbook::{BookTable, Workbook};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

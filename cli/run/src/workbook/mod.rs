@@ -9,13 +9,13 @@ pub use run::WorkbookCommand;
 use crate::failure::{Exit, Failure};
 use crate::{Context, Session};
 use quipu_calc::formula::FunctionLibrary;
-use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable, Workbook};
 use quipu_plan::{
     JobTables, OpenTable, TableOpener, fit_empty_workbook_columns, read_workbook_text, workbook_table_use,
 };
 use quipu_spec::error::Code;
 use quipu_spec::job::Scalar;
 use quipu_spec::query::TableSource;
+use quipu_workbook::{BookPlan, BookSchemas, BookTable, Workbook};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -101,6 +101,9 @@ impl OpenBook {
     pub fn check_lookups(&mut self, session: &Session) -> Result<(), Failure> {
         for (name, input) in &self.tables.lookups {
             let own = self.book.lookups[name].clone();
+            if own.join.compared().next().is_none() {
+                continue;
+            }
             let loaded = session.planner.opener.load_lookup(input, &own.join)?;
             if let Err(error) = loaded.check(name, session.formula_limits.effective().lookup_bytes_max) {
                 self.book.refuse(&own.table.at, error.code(), error.to_string());

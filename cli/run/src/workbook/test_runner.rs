@@ -8,12 +8,12 @@ use quipu_api::driver::{PassRunner, WorkbookRun};
 use quipu_api::workbook::WorkbookTables;
 use quipu_calc::calendar::timestamp_text;
 use quipu_calc::formula::become_type;
-use quipu_calc::workbook::{BookPass, BookTest, Workbook};
 use quipu_plan::fit_empty_workbook_columns;
 use quipu_spec::access::Namespace;
 use quipu_spec::error::Code;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{ColumnType, JobSpec, Scalar, TableInput};
+use quipu_workbook::{BookPass, BookTest, Workbook};
 use serde_json::Value;
 
 pub(super) async fn run_all(open: &OpenBook, jobs: &mut BookJobs<'_>) -> Result<(), Failure> {
@@ -50,7 +50,7 @@ async fn run_one(open: &OpenBook, test: &BookTest, jobs: &mut BookJobs<'_>) -> R
         return Err(Failure::usage(format!("the workbook has no lookup {name}")));
     }
     let (mut tables, mut files) = (WorkbookTables::default(), Vec::new());
-    for (name, table) in book.tables() {
+    for (name, table) in book.tables().into_iter().filter(|(name, _)| name.is_some() || !book.generates_rows()) {
         if let Some(text) = name.as_ref().map_or(Some(&test.input), |name| test.lookups.get(name)) {
             tables
                 .add_inline(name.as_deref(), &table, text.clone())

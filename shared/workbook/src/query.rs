@@ -4,11 +4,11 @@
 use super::cells::{CellGraph, CellNode, ORDER, UNIQUE, keys_name};
 use super::steps::PassDraft;
 use super::{BookCellKind, BookPass, BookSortKey, ROWS};
-use crate::error::CompileError;
-use crate::lookup::GROUP_KEY;
-use crate::lower::lower_without_row_limit;
-use crate::program::order_checks::check_first_and_last;
-use crate::result_list::{key_names, with_complete_groups};
+use quipu_calc::lookup::GROUP_KEY;
+use quipu_calc::lower::lower_without_row_limit;
+use quipu_calc::program::CompileError;
+use quipu_calc::program::order_checks::check_first_and_last;
+use quipu_calc::result_list::{key_names, with_complete_groups};
 use quipu_spec::job::{
     ColumnType, JobKind, JobSpec, Reduction, RowFormat, SortKey, SymbolPolicy, TableColumn, TableFormat, TableSchema,
 };
@@ -17,7 +17,7 @@ use quipu_spec::query::{Query, QueryFormula, QueryLookup, TableSource};
 use std::collections::BTreeMap;
 
 /// The name prefix of the lookups through which a pass reads the outputs of earlier passes.
-pub(super) const PASS_PREFIX: &str = "_pass";
+pub(crate) const PASS_PREFIX: &str = "_pass";
 /// The length in bytes to which a job's name is truncated.
 const NAME_BYTES_MAX: usize = 100;
 
@@ -56,13 +56,14 @@ fn counting_rows(spec: &JobSpec) -> JobSpec {
 impl CellGraph<'_> {
     /// Returns the job of a pass, without its row limit. `earlier` lists the earlier passes, each with the values that
     /// this pass reads from it.
-    pub(super) fn job(
+    pub(crate) fn job(
         &self,
         input: &TableSchema,
         draft: &PassDraft,
         earlier: &[(&BookPass, &[usize])],
     ) -> Result<JobSpec, CompileError> {
         let (book, mut query) = (self.book, self.query(input, draft));
+        self.add_model_to(&mut query, draft)?;
         let mut lookups = BTreeMap::new();
         for (maker, values) in earlier {
             let keys = maker.schema.columns.iter().zip(&maker.spec.by);
@@ -103,7 +104,7 @@ impl CellGraph<'_> {
         let name = format!("{}: {result}", book.files[0].0);
         let unique = self.by_name.get(UNIQUE).map(|id| &self.nodes[*id].texts);
         let mut query = Query {
-            table: Some(TableSource::new("input")),
+            table: (!book.generates_rows()).then(|| TableSource::new("input")),
             column: Some(result.clone()),
             filter: book.condition.as_ref().map(|condition| condition.text.clone()),
             unique: unique.map(|keys| keys.iter().map(|key| key.text.clone()).collect()),
@@ -120,7 +121,7 @@ impl CellGraph<'_> {
             let named = || [(cell.name.clone(), cell.formula.clone())];
             match cell.kind {
                 // Only `set` can replace a column.
-                BookCellKind::Set if result == ROWS || scope.is_some() => query.set.extend(named()),
+                BookCellKind::Set if book.has_columns(result) || scope.is_some() => query.set.extend(named()),
                 BookCellKind::Let | BookCellKind::Set => query.lets.extend(named()),
                 BookCellKind::Var => query.variables.push((cell.name.clone(), book.variables[&cell.name].1.clone())),
                 _ => {}
@@ -139,6 +140,9 @@ impl CellGraph<'_> {
             query.select = book.select.iter().map(|column| column.text.clone()).collect();
             if draft.makes.is_empty() {
                 query.select = input.columns.iter().map(|column| column.variable.clone()).collect();
+                if book.generates_rows() {
+                    query.select.extend(book.model.columns().cloned());
+                }
             }
         }
         if let Some(edits) = book.edits.get(result)
@@ -165,11 +169,11 @@ impl CellGraph<'_> {
     }
 
     /// Returns the output schema of a pass that reduces: its keys, then its values.
-    pub(super) fn output_schema(&self, spec: &JobSpec, draft: &PassDraft) -> TableSchema {
+    pub(crate) fn output_schema(&self, spec: &JobSpec, draft: &PassDraft) -> TableSchema {
         let types = self.by_name.get(&keys_name(&draft.result)).map_or(&[][..], |id| &self.nodes[*id].types);
         let keys = key_names(spec).into_iter().zip(types).enumerate();
         let keys = keys.map(|(index, (name, ty))| (name, format!("{GROUP_KEY}{index}"), *ty));
-        let made = if spec.reduces() { self.made_by(draft) } else { Vec::new() };
+        let made = if self.book.has_columns(&draft.result) { Vec::new() } else { self.made_by(draft) };
         let values = made.into_iter().map(|id| (self.column_of(id), self.column_of(id), self.nodes[id].cell.ty));
         let columns = keys
             .chain(values)

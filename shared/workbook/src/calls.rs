@@ -6,19 +6,19 @@
 
 use super::cells::{CellGraph, ORDER, UNIQUE, edits_name, scoped_name};
 use super::{BookCellKind, BookSpan, BookText, ROWS};
-use crate::lower::{no_input, no_lookup_table, no_schema};
-use crate::ordering::{formula_of, is_computation, row_variable, variable_named};
-use crate::row_number::{ROW_NUMBER, reads_row_number};
-use crate::totals::{PassCall, calls_of, check_nesting};
+use quipu_calc::lower::{no_input, no_lookup_table, no_schema};
+use quipu_calc::ordering::{formula_of, is_computation, row_variable, variable_named};
+use quipu_calc::totals::{PassCall, calls_of, check_nesting};
+use quipu_calc::windows::{ROW_NUMBER, reads_row_number};
 use quipu_formula::FormulaType;
-use quipu_spec::job::{ColumnType, JobKind, JobSpec};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, RowDraws};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
 use std::collections::HashSet;
 
 impl CellGraph<'_> {
     /// Adds a graph node for each call of a total or window function. Returns false if an error prevents further
     /// analysis.
-    pub(super) fn add_calls(&mut self) -> bool {
+    pub(crate) fn add_calls(&mut self) -> bool {
         let job = self.job_of_all_formulas();
         if let Err(error) = check_nesting(&job, self.limits) {
             self.refuse(&BookSpan::default(), error.code(), error.to_string());
@@ -60,6 +60,7 @@ impl CellGraph<'_> {
         let (book, schema) = (self.book, self.schemas.input.clone().unwrap_or_else(no_schema));
         let (formula, name) = (String::new(), String::new());
         let mut job = JobSpec::new(JobKind::Map { formula, condition: None, name, schema, input: no_input() });
+        job.draws = Some(RowDraws { seed: 0, variables: book.model.indexed().cloned().collect() });
         job.symbols = book.symbols.clone();
         job.bindings = book.variables.iter().map(|(name, (_, value))| (name.clone(), value.clone())).collect();
         job.rename = book.edits.get(ROWS).map(|edits| edits.rename.clone()).unwrap_or_default();
@@ -72,7 +73,7 @@ impl CellGraph<'_> {
                 job.lets.insert(node.cell.name.clone(), text.text.clone());
                 continue;
             }
-            if node.cell.kind == BookCellKind::Reduce {
+            if matches!(node.cell.kind, BookCellKind::Reduce | BookCellKind::Over | BookCellKind::Draw) {
                 job.lets.insert(node.cell.name.clone(), "true".into());
             }
             let texts = node.texts.iter().enumerate();
@@ -108,6 +109,9 @@ impl CellGraph<'_> {
         if names.is_empty() {
             let inputs = self.schemas.input.iter().flat_map(|schema| &schema.columns);
             let kept = inputs.map(|column| &column.variable).filter(|name| !book.set.contains_key(*name));
+            if book.generates_rows() {
+                names.extend(book.model.columns().map(String::as_str));
+            }
             names.extend(kept.chain(book.set.keys()).map(String::as_str));
         }
         let dropped = book.edits.get(ROWS).into_iter().flat_map(|edits| &edits.drop);
@@ -119,7 +123,7 @@ impl CellGraph<'_> {
 
     /// Adds a dependency on `order_by` to each window call that needs a row order, unless a key of `order_by` depends
     /// on that call.
-    pub(super) fn order_windows(&mut self) {
+    pub(crate) fn order_windows(&mut self) {
         let Some(order) = self.by_name.get(ORDER).copied() else { return };
         let (mut is_read, mut open) = (vec![false; self.nodes.len()], vec![order]);
         while let Some(id) = open.pop() {
@@ -135,7 +139,7 @@ impl CellGraph<'_> {
     }
 
     /// Infers the type of a call node, after the types of its arguments are known.
-    pub(super) fn check_call(&mut self, id: usize) {
+    pub(crate) fn check_call(&mut self, id: usize) {
         let node = &self.nodes[id];
         let Some(call) = &node.call else { return };
         let is_sound = self.errors.is_empty() && self.knows_tables();
