@@ -22,7 +22,7 @@ pub(super) enum Spread {
     Random(Stream),
     Latin(Latin),
     Sobol(Box<Sobol>),
-    Replicated(Box<Replicated>),
+    Replicated(Box<ReplicatedDesign>),
 }
 
 impl Spread {
@@ -49,7 +49,7 @@ impl Spread {
         };
         let replicated = |(index, stream): (usize, &Stream)| {
             let sequences = [index, streams.len() + index].map(|own| Some(Sobol::new(stream, *directions.get(own)?)));
-            Self::Replicated(Box::new(Replicated { stream: *stream, replicates, sequences }))
+            Self::Replicated(Box::new(ReplicatedDesign { stream: *stream, replicates, sequences }))
         };
         streams.iter().enumerate().map(replicated).collect()
     }
@@ -67,14 +67,14 @@ impl Spread {
 
 /// One dimension of a sample whose replicates are independent Latin hypercubes or scrambles of Sobol's sequence.
 #[derive(Clone, Debug)]
-pub(super) struct Replicated {
+pub(super) struct ReplicatedDesign {
     stream: Stream,
     replicates: Replicates,
     /// The Sobol dimensions of the first and the second sample. A sample without one has a Latin hypercube.
     sequences: [Option<Sobol>; 2],
 }
 
-impl Replicated {
+impl ReplicatedDesign {
     fn words(&self, first: u64, out: &mut [u64]) {
         let sample = first / SECOND_SAMPLE;
         for run in self.replicates.runs(first % SECOND_SAMPLE, out.len()) {
