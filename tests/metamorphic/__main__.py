@@ -20,6 +20,7 @@ from .options import ALWAYS, COMMANDS, EXEMPT, Job, formats, jobs_of, options_in
 from .properties import PROPERTIES, Property, strict
 from .refusals import CASES, refusals
 from .running import EXIT_DATA, EXIT_USAGE, Product, Trial, Violation, product, require
+from .uncertainty import SAMPLES, error_bars, error_fronts
 
 REPORTS_MAX = 3
 # The share of jobs that go through every front end, which takes about ten commands and requests.
@@ -118,13 +119,14 @@ def cases(
     if not only_fronts:
         for command in COMMANDS:
             yield f"{seed}/help/{command}", partial(check_case, tested, every_option, f"{seed}/help/{command}")
-        for check, number in (constants.CHECKS | services.CHECKS).items():
+        for check, number in (constants.CHECKS | services.CHECKS | {error_bars: SAMPLES}).items():
             for name in (f"{seed}/{check.__name__}/{n}" for n in range(number)):
                 yield name, partial(check_case, tested, check, name)
-    refused = update_wrapper(partial(refusals, names=only_fronts or FRONTS), refusals)
     if only_fronts != []:
-        for name in (f"{seed}/refusals/{n}" for n in range(len(CASES))):
-            yield name, partial(check_case, tested, refused, name)
+        for compare, number in ((refusals, len(CASES)), (error_fronts, SAMPLES)):
+            compared = update_wrapper(partial(compare, names=only_fronts or FRONTS), compare)
+            for name in (f"{seed}/{compare.__name__}/{n}" for n in range(number)):
+                yield name, partial(check_case, tested, compared, name)
     for command in COMMANDS:
         for job in jobs_of(command, seed):
             if checks := properties_of(job, only_fronts):

@@ -128,7 +128,12 @@ ALWAYS = {"map": frozenset(), "sweep": frozenset(), "sample": frozenset({"--rows
 
 CONNECTION = "says how a cluster is reached, not what it computes"
 DIAGNOSTICS = "changes only standard error or traces"
+UNCERTAINTY = "needs independent rows, so uncertainty.py generates its jobs"
 EXEMPT = {
+    "--errors": UNCERTAINTY,
+    "--replicates": UNCERTAINTY,
+    "--until": UNCERTAINTY,
+    "--sensitivity": UNCERTAINTY,
     "--help": "runs no job",
     "--version": "runs no job",
     "--context": CONNECTION,

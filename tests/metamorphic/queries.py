@@ -14,7 +14,7 @@ from .commands import Command
 Json = dict[str, Any]
 
 FILE_OPTIONS = ("--from", "--file", "--functions-from")
-TEXTS = {"where", "as", "having", "on_error", "functions", "division", "method", "name"}
+TEXTS = {"where", "as", "having", "on_error", "functions", "division", "method", "name", "until"}
 TABLE_TEXTS = {
     "file_column", "sheet", "delimiter", "comment", "quote", "decimal", "thousands", "date_order", "json_key",
     "encoding",
@@ -99,9 +99,9 @@ def query_of(call: Call) -> Json:
                 table[key] = dict(entry.split("=") for entry in text.split(","))
             case "from":
                 query["points"] = text
-            case "rows" | "seed" | "limit":
+            case "rows" | "seed" | "limit" | "replicates":
                 query[key] = int(text)
-            case "exact":
+            case "exact" | "errors" | "sensitivity":
                 query[key] = True
             case "over":
                 query.setdefault(key, []).append({"name": name, "values": axis_values(rest)})

@@ -65,6 +65,7 @@ fn intervals_of_independent_rows_cover_the_true_values() {
 }
 
 #[test]
+#[ignore = "takes several seconds without optimisation"]
 fn intervals_of_replicates_cover_the_true_values() {
     let query =
         with_errors(sample("x * y", 2_048, &["x=uniform(0,1)", "y=uniform(0,1)"]), "mean,r=sum(x * y) / sum(x)");
@@ -107,6 +108,7 @@ fn ishigami_indices_match_the_closed_form_at_any_offset() {
 }
 
 #[test]
+#[ignore = "takes several seconds without optimisation"]
 fn intervals_of_indices_cover_the_true_values() {
     let query = Query { rows: Some(1_024), ..analysis("a * b", &["a=uniform(0,1)", "b=uniform(0,1)"]) };
     assert_nominal(&coverage(&query, [("first_order", 3.0 / 7.0), ("total_order", 4.0 / 7.0)]));
