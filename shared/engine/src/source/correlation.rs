@@ -19,6 +19,8 @@ const CORRELATED_MAX: usize = 64;
 /// The minimum variance of a correlated variable, conditional on the other variables. With a smaller variance, rounding
 /// errors would dominate.
 const VARIANCE_MIN: f64 = 1e-9;
+/// The number of rows whose latent values are computed together, so that their temporaries stay in the cache.
+const CHUNK_ROWS: usize = 512;
 
 /// Parses one correlation.
 pub fn parse_correlation(text: &str) -> Result<Correlation, SourceError> {
@@ -125,22 +127,22 @@ impl Mixture {
         if self.indexes.is_empty() {
             return BTreeMap::new();
         }
-        let mut words = vec![0; len];
-        let mut independent = Vec::with_capacity(self.indexes.len());
-        for index in &self.indexes {
-            let mut values = vec![0.0; len];
-            spreads[*index].words(first_row, &mut words);
-            normal::quantiles(&words, &mut values, 0.0, 1.0);
-            independent.push(values);
-        }
-        let mixed = |(index, parts): (&usize, &Vec<f64>)| {
-            let mut sums = vec![0.0; len];
-            for (part, values) in parts.iter().zip(&independent).filter(|(part, _)| **part != 0.0) {
-                add_multiple(&mut sums, *part, values);
+        let mut scores: Vec<Vec<f64>> = self.indexes.iter().map(|_| Vec::with_capacity(len)).collect();
+        let (mut words, mut independent) = ([0; CHUNK_ROWS], vec![[0.0; CHUNK_ROWS]; self.indexes.len()]);
+        for first in (0..len).step_by(CHUNK_ROWS) {
+            let words = &mut words[..CHUNK_ROWS.min(len - first)];
+            for (index, values) in self.indexes.iter().zip(&mut independent) {
+                spreads[*index].words(first_row + first as u64, words);
+                normal::quantiles(words, &mut values[..words.len()], 0.0, 1.0);
             }
-            (*index, sums)
-        };
-        self.indexes.iter().zip(&self.factor).map(mixed).collect()
+            for (sums, parts) in scores.iter_mut().zip(&self.factor) {
+                sums.resize(first + words.len(), 0.0);
+                for (part, values) in parts.iter().zip(&independent).filter(|(part, _)| **part != 0.0) {
+                    add_multiple(&mut sums[first..], *part, values);
+                }
+            }
+        }
+        self.indexes.iter().copied().zip(scores).collect()
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The probability that is used instead of 0, because the quantile at probability 0 may be infinite.
-const PROBABILITY_MIN: f64 = SPACING_53 / 2.0;
+pub(super) const PROBABILITY_MIN: f64 = SPACING_53 / 2.0;
 /// The maximum size of an integer range that a random fraction with 53 bits can be mapped onto.
 const SPAN_MAX: u64 = 1 << 53;
 /// The widths `hi - lo` of a triangular or PERT distribution for which squaring the width is far from overflow and

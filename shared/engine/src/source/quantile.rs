@@ -369,7 +369,7 @@ fn each(tails: &[Tail], out: &mut [f64], value: impl Fn(Tail) -> f64) {
 const BATCH: usize = 512;
 
 /// Applies `function` to each value in place.
-fn apply(function: Function1, values: &mut [f64]) {
+pub(super) fn apply(function: Function1, values: &mut [f64]) {
     let mut arguments = [0.0; BATCH];
     for batch in values.chunks_mut(BATCH) {
         let arguments = &mut arguments[..batch.len()];

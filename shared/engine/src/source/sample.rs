@@ -262,7 +262,18 @@ impl RowSource for SampleSource {
                 out.extend(scores.iter().map(|z| mean + sd * z));
                 continue;
             }
-            let scores = if self.mixture.is_mixed(draw.rank) { scores } else { None };
+            let is_mixed = self.mixture.is_mixed(draw.rank);
+            // A mixed variable's scores are rounded to words first, and skipping that would change its draws.
+            if !is_mixed
+                && let (Sampler::Float(Quantile::LogNormal { mean, sd }, None), Some(scores)) = (&draw.sampler, scores)
+            {
+                let out = floats(column);
+                out.clear();
+                out.extend(scores.iter().map(|z| mean + sd * z));
+                super::quantile::apply(Function1::Exp, out);
+                continue;
+            }
+            let scores = if is_mixed { scores } else { None };
             let words = Words { spread: &self.spreads[draw.rank], scores, first_row };
             fill(&draw.sampler, draw.stream, words, len, column);
         }

@@ -1,6 +1,7 @@
 //! Draws for many rows at once, bit-identical to those of [`Inversion::draw`](super::Inversion::draw).
 
 use super::{BlockDraws, DependentSampler, Variate};
+use crate::source::inversion::PROBABILITY_MIN;
 use crate::source::parameters::{DrawNumber, check, with_parameters};
 use crate::source::sample::fraction;
 use quipu_kernel::math::{DistributionFamily, Function1, STRIP_ROWS};
@@ -51,14 +52,20 @@ impl DependentSampler {
                     Function1::Exp.over(logs, values);
                 }
                 (F::Poisson, Some(&[mean]), Column::Int(words)) => {
-                    counts(Kernel::Poisson, words, batch, values, |row| {
-                        is_valid(F::Poisson, &[mean.at(row)]).then(|| [mean.at(row).float(), 0.0])
-                    });
+                    quantiles(F::Poisson, Kernel::Poisson, [mean], words, batch, values);
                 }
                 (F::Binomial, Some(&[n, p]), Column::Int(words)) => {
-                    counts(Kernel::Binomial, words, batch, values, |row| {
-                        is_valid(F::Binomial, &[n.at(row), p.at(row)]).then(|| [n.at(row).float(), p.at(row).float()])
-                    });
+                    quantiles(F::Binomial, Kernel::Binomial, [n, p], words, batch, values);
+                }
+                (F::Beta, Some(&[a, b]), Column::Int(words)) => {
+                    quantiles(F::Beta, Kernel::Beta, [a, b], words, batch, values);
+                }
+                (F::Gamma, Some(&[shape, scale]), Column::Int(words)) => {
+                    quantiles(F::Gamma, Kernel::Gamma, [shape, scale], words, batch, values);
+                    values.iter_mut().zip(batch).for_each(|(value, row)| *value *= scale.at(*row).float());
+                }
+                (F::Student, Some(&[df]), Column::Int(words)) => {
+                    quantiles(F::Student, Kernel::Student, [df], words, batch, values);
                 }
                 (F::Beta | F::Pert | F::Gamma | F::Student | F::Poisson | F::Binomial, _, Column::Int(words)) => {
                     self.draw_deferred(words, varying, batch, out, &mut open);
@@ -135,17 +142,30 @@ fn normals(family: DrawFamily, [mean, sd]: [Numbers<'_>; 2], scores: &[f64], row
     }
 }
 
-/// `parameters` returns those of a row, if they are valid.
-fn counts(
-    family: DistributionFamily,
+#[inline(always)]
+fn quantiles<const N: usize>(
+    family: DrawFamily,
+    kernel: DistributionFamily,
+    parameters: [Numbers<'_>; N],
     words: &[i64],
     rows: &[usize],
     out: &mut [f64],
-    parameters: impl Fn(usize) -> Option<[f64; 2]>,
 ) {
-    // An invalid row gets the probability 0, which is never decided without the CDF.
-    let row = |row: &usize| parameters(*row).map_or([0.0; 3], |[a, b]| [fraction(words[*row].cast_unsigned()), a, b]);
-    family.try_quantiles(&rows.iter().map(row).collect::<Vec<_>>(), out);
+    let least = if family == DrawFamily::Student { PROBABILITY_MIN } else { 0.0 };
+    let (mut arguments, mut invalid) = (Vec::with_capacity(rows.len()), Vec::new());
+    for (at, row) in rows.iter().enumerate() {
+        // A kernel with one parameter ignores the second.
+        let (a, b) = (parameters[0].at(*row), parameters[N - 1].at(*row));
+        if is_valid(family, &[a, b][..N]) {
+            arguments.push([fraction(words[*row].cast_unsigned()).max(least), a.float(), b.float()]);
+        } else {
+            // Every kernel accepts these.
+            arguments.push([0.5, 1.0, 1.0]);
+            invalid.push(at);
+        }
+    }
+    kernel.try_quantiles(&arguments, out);
+    invalid.into_iter().for_each(|at| out[at] = f64::NAN);
 }
 
 #[cfg(test)]
@@ -164,7 +184,8 @@ mod tests {
         let parameters = ["a=uniform(-2,40)", "p=uniform(-0.05,1.05)", "n=integer(-5,300)"];
         let distributions = "normal(n,a) lognormal(n,a) poisson(a) poisson(n) binomial(n,p) binomial(a,p) \
             binomial(20,p) gamma(a,p) beta(a,n) beta(a,a) pert(p,a,30) pert(a,a,a) student(a) \
-            truncated(poisson(a),3,n) truncated(binomial(n,p),a,) truncated(gamma(a,2),p,n) truncated(student(a),p,)";
+            truncated(poisson(a),3,n) truncated(binomial(n,p),a,) truncated(gamma(a,2),p,n) truncated(student(a),p,) \
+            truncated(beta(a,n),,p)";
         for text in distributions.split_whitespace().map(|text| format!("x={text}")) {
             let draws: Vec<_> = parameters.into_iter().chain([&*text]).map(|text| parse_draw(text).unwrap()).collect();
             let Distribution::Dependent(dependent) = &draws[3].distribution else { panic!("{text} has no formula") };
