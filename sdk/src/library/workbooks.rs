@@ -29,7 +29,7 @@ impl Cluster {
             None,
             |book| add_functions(book, &library),
             |book, tables| {
-                fit_empty_workbook_columns(book, &mut tables.schemas, &tables.empty, &FormulaLimits::CEILING)
+                fit_empty_workbook_columns(book, &mut tables.schemas, &tables.empty, &FormulaLimits::CEILING);
             },
         );
         self.run_passes(namespace, &plan, tables).await

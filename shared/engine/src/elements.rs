@@ -31,7 +31,7 @@ pub(super) fn read(
                     (_, index) if index >= count => (marks[row], any) = (1, true),
                     (ElementSource::Tuple(values), index) => out[row] = values[index as usize],
                     (ElementSource::Draw(draw), index) => {
-                        draw.fill(&[counters.at(row)], index as usize, &mut out[row..=row])
+                        draw.fill(&[counters.at(row)], index as usize, &mut out[row..=row]);
                     }
                 }
             }

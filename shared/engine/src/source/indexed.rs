@@ -59,7 +59,7 @@ impl DrawElements {
         let (stream, spread) = &self.elements[index];
         let pick = |all: &[u64], out: &mut [u64]| match wanted {
             Some(wanted) => {
-                out.iter_mut().zip(wanted).for_each(|(own, counter)| *own = all[counter.wrapping_sub(first) as usize])
+                out.iter_mut().zip(wanted).for_each(|(own, counter)| *own = all[counter.wrapping_sub(first) as usize]);
             }
             None => out.copy_from_slice(all),
         };

@@ -14,6 +14,9 @@ use quipu_spec::block::Column;
 use quipu_spec::job::{IntervalEnd, Reduction};
 use std::ops::Range;
 
+/// A bin, with the ranks of its values.
+type RankedBin = (Range<u64>, Bin);
+
 const ZONE_BINS: usize = 8_192;
 /// The maximum number of passes after the first.
 const DEPTH_MAX: u8 = 3;
@@ -93,7 +96,7 @@ impl IntervalState {
     }
 
     /// Returns the bins in which the lower and the upper end can lie, or `None` if a value is not finite.
-    fn bins(&self) -> Option<[Vec<(Range<u64>, Bin)>; 2]> {
+    fn bins(&self) -> Option<[Vec<RankedBin>; 2]> {
         let all = if self.depth > 0 {
             return Some(self.zones.each_ref().map(|zone| ranked(zone.below, zone.filled())));
         } else if let Some(sketch) = self.all.whole_sketch() {
