@@ -95,6 +95,8 @@ pub struct Engine {
     ranges: Vec<(i64, i64)>,
     explained: usize,
     explains_all: bool,
+    /// See [`Self::only_for_sums`].
+    is_only_summed: bool,
     trial: Trial,
     /// Rows evaluated by each tier, in the order of [`EvalTier::ALL`].
     tier_rows: [u64; EvalTier::ALL.len()],
@@ -146,6 +148,7 @@ impl Engine {
             ranges: Vec::new(),
             explained: 0,
             explains_all: false,
+            is_only_summed: false,
             trial: Trial::default(),
             tier_rows: [0; EvalTier::ALL.len()],
         }
@@ -159,6 +162,12 @@ impl Engine {
         self.explains_all = control.keeps_errors();
         self.registers.wide.calls.control = Some(Arc::clone(control));
         Ok(self)
+    }
+
+    /// Declares that all valid values are only summed and counted. The int 0 in a formula such as `max(x, 0)` may then
+    /// take the type of the other rows, which is much faster than a mixed column.
+    pub fn only_for_sums(&mut self) {
+        self.is_only_summed = self.plan.vectorised().is_some_and(|typed| !typed.makes_nulls());
     }
 
     /// Fails if the values of the last block exceeded the memory budget. Those values are then incomplete.
@@ -290,7 +299,12 @@ impl Engine {
                 let (others, rest) = wide.split_at_mut(rows);
                 let (ints, are_ints) = rest.split_at_mut(rows);
                 let failed = compute(ResultSlots::Bits(&mut [others, ints, are_ints]));
-                mixed::write(others, typed.result_scale(0), ints, are_ints, column);
+                // The row states are final unless a row has failed or an input is null.
+                let is_summed = self.is_only_summed && !failed && block.nulls.iter().all(Option::is_none);
+                let scale = typed.result_scale(0);
+                if !(is_summed && mixed::write_for_sum([others, ints, are_ints], scale, &values.states, column)) {
+                    mixed::write(others, scale, ints, are_ints, column);
+                }
                 failed
             }
             RegisterType::Boolean => {

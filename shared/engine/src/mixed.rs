@@ -1,5 +1,7 @@
 //! Builds the same column as evalexpr for a result that is an int in some rows and a float or decimal in others.
 
+use crate::results::words;
+use multiversion::multiversion;
 use quipu_formula::typed::{RegisterType, TypedFormula};
 use quipu_kernel::columns::offsets_of;
 use quipu_spec::block::{Column, RowState, Values};
@@ -34,6 +36,26 @@ pub(super) fn write(others: &[u64], scale: Option<u8>, ints: &[u64], are_ints: &
         overwrite(&mut values[row as usize], Scalar::Int(ints[row as usize].cast_signed()));
     }
     *column = Column::Mixed(values);
+}
+
+/// Like [`write`], but gives the ints the other type, if that changes neither the value nor the type of the column's sum:
+/// all ints are zero, and a valid row is no int. Otherwise returns false.
+#[multiversion(targets("x86_64+avx2"))]
+pub(super) fn write_for_sum(
+    [others, ints, are_ints]: [&[u64]; 3],
+    scale: Option<u8>,
+    states: &[RowState],
+    column: &mut Column,
+) -> bool {
+    let int_bits = ints.iter().zip(are_ints).fold(0, |all, (int, is_int)| all | int & is_int.wrapping_neg());
+    if int_bits != 0 || !are_ints.iter().zip(states).any(|(is_int, state)| *is_int == 0 && *state == RowState::Valid) {
+        return false;
+    }
+    let out = words(column, RegisterType::Float, scale, others.len());
+    for ((out, other), is_int) in out.iter_mut().zip(others).zip(are_ints) {
+        *out = other & is_int.wrapping_sub(1);
+    }
+    true
 }
 
 /// Replaces a value that owns no heap memory. Dropping it would cost a function call.

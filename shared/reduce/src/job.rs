@@ -151,18 +151,22 @@ impl JobReducers {
         }
     }
 
-    /// Returns whether the partial would be the same if these values were at other positions in their block. That is
-    /// the case for ints and decimals whose only reductions are `count`, `sum` and `mean`.
-    pub fn ignores_positions(&self, values: &Values) -> bool {
-        let only_sums = match self {
+    /// Returns whether the job has no groups, and no other reductions than `count`, `sum` and `mean`.
+    pub fn has_only_sums_and_counts(&self) -> bool {
+        match self {
             Self::One(set) => set.has_only_sums_and_counts(),
             Self::Several(columns) => columns.sets.iter().all(ReducerSet::has_only_sums_and_counts),
             Self::Groups(_) | Self::Further(..) => false,
-        };
+        }
+    }
+
+    /// Returns whether the partial would be the same if these values were at other positions in their block. That is
+    /// the case for ints and decimals whose only reductions are `count`, `sum` and `mean`.
+    pub fn ignores_positions(&self, values: &Values) -> bool {
         let is_exact = |(value, state): (&Scalar, &RowState)| {
             matches!(value, Scalar::Int(_) | Scalar::Decimal(_)) || *state != RowState::Valid
         };
-        only_sums
+        self.has_only_sums_and_counts()
             && match &values.column {
                 Column::Mixed(mixed) => mixed.iter().zip(&values.states).all(is_exact),
                 column => matches!(column, Column::Int(_) | Column::Decimal(_)),

@@ -53,6 +53,8 @@ pub(super) struct FormulaRun<'a> {
     condition: Option<Engine>,
     /// For each stage, the number of blocks in which a row failed.
     misses: Vec<u32>,
+    /// The formulas whose values are only summed and counted.
+    summed: Vec<usize>,
     /// A temporary block that holds the input columns of the plan that is currently being evaluated.
     view: Block,
     /// The result of the condition for each row of the current block.
@@ -82,6 +84,7 @@ impl<'a> FormulaRun<'a> {
             joined: set.stages.iter().map(|_| None).collect(),
             condition: None,
             misses: vec![0; set.stages.len()],
+            summed: Vec::new(),
             view: Block::default(),
             tested: Values::default(),
             selected: None,
@@ -107,6 +110,11 @@ impl<'a> FormulaRun<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Declares that the reductions only sum and count the values of `formulas`, and that a failed row ends the job.
+    pub(super) fn only_for_sums(&mut self, formulas: &[usize]) {
+        self.summed = formulas.iter().copied().filter(|formula| !self.set.is_read(*formula)).collect();
     }
 
     /// Returns the engine that does all the work of the set, if there is one and its only result is that of `formula`.
@@ -259,6 +267,9 @@ impl<'a> FormulaRun<'a> {
             Some(engine) => engine,
             none => none.insert(Engine::new(&formula.plan).for_run(self.memory, self.control)?),
         };
+        if self.summed.contains(&index) {
+            engine.only_for_sums();
+        }
         let mut own = std::mem::take(&mut values[index]);
         let selected = self.selected.as_deref();
         match &formula.reads {

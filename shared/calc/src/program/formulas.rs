@@ -203,6 +203,12 @@ impl FormulaSet {
         (Self { formulas, stages, condition, unique, guard: None }, set_indexes)
     }
 
+    /// Returns whether another formula or the condition reads `formula`.
+    pub(super) fn is_read(&self, formula: usize) -> bool {
+        let readers = self.formulas.iter().map(|own| &own.reads).chain(self.condition.iter().map(|own| &own.reads));
+        readers.flat_map(PlanReads::formulas).any(|read| read == formula)
+    }
+
     /// If the job consists of a single unnamed formula, returns that formula's plan.
     pub(super) fn only(&self) -> Option<&Plan> {
         self.formulas.first().filter(|formula| formula.name.is_none()).map(|formula| &*formula.plan)

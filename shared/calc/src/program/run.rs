@@ -465,6 +465,9 @@ impl<'a> Shard<'a> {
             self.filter.map(|filter| FilterRun::new(filter, self.task.memory, self.task.control)).transpose()?;
         let mut threshold = self.threshold.take();
         let is_grouped = self.reducers.as_mut().is_some_and(|reducers| reducers.groups().is_some());
+        if on_error == OnError::Fail && self.reducers.as_ref().is_some_and(JobReducers::has_only_sums_and_counts) {
+            self.formulas.only_for_sums(&self.reduced.columns);
+        }
         let wants_inputs = self.reducers.as_ref().is_none_or(JobReducers::wants_inputs);
         // Stop at the shard's end row, because a shard whose range was shortened still has its whole input text. A
         // shard with Parquet output reads past its end row to complete a row group.
