@@ -7,7 +7,7 @@ use super::hoisting::{HoistedTerms, OTHER_INPUTS, PAGE_ROWS};
 use crate::SUM_LANES;
 use crate::interpreter::Registers;
 #[cfg(feature = "jit")]
-use crate::jit::{Checks, CodeOptions, Compiled, Scratch, Stretches};
+use crate::jit::{Checks, CodeOptions, Compiled, Scratch, Stretches, rotated, run_stretches};
 use crate::lanes::RowChecks;
 use crate::source::Walk;
 use crate::wide::{BlockInputs, Interpreted, ResultSlots};
@@ -44,7 +44,6 @@ enum RestInput {
 pub(super) enum GridSink<'a, 'b> {
     Columns(&'a mut [&'b mut [u64]]),
     /// The only result of the i-th row is added to lane `i % SUM_LANES`. This needs the JIT.
-    #[cfg_attr(not(feature = "jit"), allow(dead_code))]
     Sum(&'a mut [f64; SUM_LANES]),
 }
 
@@ -248,11 +247,7 @@ impl GridProgram {
         let compile = || {
             let stretches = self.groups.iter().map(|(cache, _)| cache.stretch());
             let short = stretches.filter(|rows| (STRETCH_ROWS_MIN..PAGE_ROWS).contains(rows)).min();
-            match short.and_then(with_stretch).filter(|own| own.code.is_one_loop()) {
-                // Each stretch would begin in another lane, which costs more than a separate pass for the sum.
-                Some(_) if sums => None,
-                own => own.or_else(|| with_stretch(PAGE_ROWS)),
-            }
+            short.and_then(with_stretch).filter(|own| own.code.is_one_loop()).or_else(|| with_stretch(PAGE_ROWS))
         };
         buffers.scratch.as_ref()?;
         Some(self.compiled[usize::from(sums)].get_or_init(compile).as_ref()?.access)
@@ -268,41 +263,31 @@ impl GridProgram {
         sink: &mut GridSink<'_, '_>,
         buffers: &mut TierBuffers<'_>,
     ) -> Option<()> {
-        let mut outs: SmallVec<[&mut [u64]; 16]> = match sink {
-            GridSink::Columns(outs) => outs.iter_mut().map(|out| &mut out[range.clone()]).collect(),
-            #[cfg(feature = "jit")]
-            GridSink::Sum(lanes) => {
-                let (code, scratch) = (&self.compiled[1].get()?.as_ref()?.code, buffers.scratch.as_mut()?);
-                let mut own = rotated(lanes, range.start % SUM_LANES);
-                let failed = code.sum(scratch, inputs, range.len(), &mut own);
-                **lanes = rotated(&own, SUM_LANES - range.start % SUM_LANES);
-                return (!failed).then_some(());
-            }
-            #[cfg(not(feature = "jit"))]
-            GridSink::Sum(_) => return None,
+        let (mut outs, lanes): (SmallVec<[&mut [u64]; 4]>, _) = match sink {
+            GridSink::Columns(outs) => (outs.iter_mut().map(|out| &mut out[range.clone()]).collect(), None),
+            GridSink::Sum(lanes) => (SmallVec::new(), Some(&mut **lanes)),
         };
         #[cfg(feature = "jit")]
-        if let (Some(Some(RestCode { code, access, follows })), Some(scratch)) =
-            (self.compiled[0].get(), &mut buffers.scratch)
+        if let Some(Some(RestCode { code, access, follows })) = self.compiled[usize::from(lanes.is_some())].get()
+            && let Some(scratch) = &mut buffers.scratch
         {
+            let mut own = lanes.as_deref().map_or([0.0; SUM_LANES], |lanes| rotated(lanes, range.start));
             let failed = if access.has_stretches() {
                 let (len, offset) = (access.stretch_min as usize, (row % access.stretch_min) as usize);
-                code.run_stretches(scratch, inputs, &mut outs, &Stretches { len, offset, inputs: follows })
+                let stretches = Stretches { rows: range.len(), len, offset, inputs: follows };
+                run_stretches(code, scratch, inputs, &mut outs, &mut own, &stretches)
+            } else if lanes.is_some() {
+                code.sum(scratch, inputs, range.len(), &mut own)
             } else {
                 code.run(scratch, inputs, &mut outs)
             };
+            if let Some(lanes) = lanes {
+                *lanes = rotated(&own, range.start.wrapping_neg());
+            }
             return (!failed).then_some(());
         }
         let inputs = BlockInputs { bits: inputs.to_vec(), decimals: Vec::new(), texts: Vec::new() };
         let checks = if self.rest.defers() { RowChecks::Mark(&mut vec![0; range.len()]) } else { RowChecks::Any };
         (!self.interpreter.run(buffers.registers, &inputs, ResultSlots::Bits(&mut outs), checks)).then_some(())
     }
-}
-
-/// Returns the lanes in the order that begins with lane `first`.
-#[cfg(feature = "jit")]
-fn rotated(lanes: &[f64; SUM_LANES], first: usize) -> [f64; SUM_LANES] {
-    let mut rotated = [0.0; SUM_LANES];
-    rotated.copy_from_slice(&[*lanes; 2].as_flattened()[first..][..SUM_LANES]);
-    rotated
 }

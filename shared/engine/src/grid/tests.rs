@@ -123,11 +123,12 @@ fn hoisting_keeps_failures_nulls_and_mixed_types() {
 
 #[test]
 #[cfg(feature = "jit")]
-fn sum_over_a_long_last_axis_is_fused() {
-    let mut engine =
-        engine("x * y", &sweep([1, 1, 9, 3000]), TierChoice::Jit, Some(&ByteBudget::new("terms", AMPLE_BYTES)));
-    assert!(engine.evaluate_grid(0..BLOCK_ROWS, &mut Values::default()));
-    assert!(engine.sum_grid(0..BLOCK_ROWS).is_some());
+fn sum_is_fused_for_every_shape() {
+    for sweep in SHAPES.map(sweep) {
+        let mut engine = engine("x * y", &sweep, TierChoice::Jit, Some(&ByteBudget::new("terms", AMPLE_BYTES)));
+        assert!(engine.evaluate_grid(0..1, &mut Values::default()));
+        assert!(engine.sum_grid(0..sweep.rows().min(BLOCK_ROWS)).is_some());
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Encodes vector loops for x86-64 with AVX2, in the System V calling convention.
 //!
-//! The arguments are the argument table in `rdi`, the bytes of a column that remain in `rsi`, the frame in `rdx` and the
-//! constants in `rcx`. `r8` is the offset into the columns, and `rax` the address of one column.
+//! The arguments are the argument table in `rdi`, the bytes of a column that remain in `rsi`, the frame in `rdx`, the
+//! constants in `rcx` and the offset into the columns in `r8`. `rax` is the address of one column.
 
 #![allow(clippy::useless_conversion, reason = "the assembler's macro converts each register number")]
 
@@ -29,7 +29,6 @@ pub(super) fn is_supported() -> bool {
 /// Returns a position-independent function that runs `loops`.
 pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
     let mut code = Assembler::new(0);
-    emit!(code; xor r8d, r8d);
     for (index, VectorLoop { vectors, body, .. }) in loops.iter().enumerate() {
         let (start, test) = (code.new_dynamic_label(), code.new_dynamic_label());
         let bytes = (vectors * VECTOR_BYTES) as i32;

@@ -9,6 +9,7 @@ use dynasmrt::mmap::{ExecutableBuffer, MutableBuffer};
 use quipu_formula::typed::TypedFormula;
 use quipu_kernel::prefetch::LINE_BYTES;
 use std::io;
+use std::ops::Range;
 
 #[derive(Debug)]
 pub(super) struct MachineCode {
@@ -20,8 +21,9 @@ pub(super) struct MachineCode {
     pub frame_words: usize,
 }
 
-/// A compiled segment. It takes the argument table, the bytes of one column, the frame and the constants.
-type Entry = unsafe extern "C" fn(*const u64, usize, *mut u64, *const u64);
+/// A compiled segment. It takes the argument table, the bytes of one column, the frame, the constants and the byte
+/// offset of the first row.
+type Entry = unsafe extern "C" fn(*const u64, usize, *mut u64, *const u64, usize);
 
 /// Copies machine code into executable memory.
 pub(super) fn load(bytes: &[u8]) -> io::Result<ExecutableBuffer> {
@@ -58,25 +60,26 @@ impl MachineCode {
         Ok(Self { memory, entries, constants, frame_words: frame_vectors * VECTOR_ROWS })
     }
 
-    /// Runs a segment over `rows` rows. Unless that is a multiple of [`PASS_ROWS`], the last iteration overlaps the one
+    /// Runs a segment over `rows`. Unless they are a multiple of [`PASS_ROWS`], the last iteration overlaps the one
     /// before it.
     ///
     /// # Safety
     /// `table` must have an entry for each input, result and slot of this code's formula and plan, in that order. The
     /// entry of a uniform input is its value, and that of a summed result is ignored. Each other entry must be the
-    /// address of at least `rows` values that nothing else writes during the call. Results and slots must be writable
-    /// and overlap nothing.
+    /// address of a column whose `rows` exist, and are not written by anything else during the call. Results and slots
+    /// must be writable and overlap nothing.
     #[allow(unsafe_code, reason = "machine code is called by address")]
-    #[inline]
-    pub(super) unsafe fn call(&self, segment: usize, table: &[u64], rows: usize, frame: &mut [u64]) {
-        assert!(rows >= PASS_ROWS, "too few rows for one iteration");
+    #[inline(always)]
+    pub(super) unsafe fn call(&self, segment: usize, table: &[u64], rows: Range<usize>, frame: &mut [u64]) {
+        assert!(rows.len() >= PASS_ROWS, "too few rows for one iteration");
         let (code, frame) = (&self.memory[self.entries[segment]..], &mut frame[..self.frame_words]);
+        let [bytes, offset] = [rows.len(), rows.start].map(|rows| rows * size_of::<u64>());
         prepare_for_execution(code);
         // SAFETY: the encoder has written a function with the signature of `Entry` at this offset. It accesses only the
         // frame, the constants and the columns, for which the caller answers.
         unsafe {
             let entry = std::mem::transmute::<*const u8, Entry>(code.as_ptr());
-            entry(table.as_ptr(), rows * size_of::<u64>(), frame.as_mut_ptr(), self.constants.as_ptr());
+            entry(table.as_ptr(), bytes, frame.as_mut_ptr(), self.constants.as_ptr(), offset);
         }
     }
 }

@@ -22,7 +22,7 @@ mod tests;
 mod unroll;
 mod vector;
 
-pub(crate) use stretches::Stretches;
+pub(crate) use stretches::{Stretches, rotated, run_stretches};
 
 use crate::SUM_LANES;
 use crate::lanes::{self, Lanes, RowChecks};
@@ -303,7 +303,7 @@ impl Compiled {
                     // slots are not moved or resized while the table is in use: kernels only borrow their contents.
                     #[allow(unsafe_code, reason = "machine code is called by address")]
                     unsafe {
-                        self.code.call(segment, table, rows, frame.rows_mut());
+                        self.code.call(segment, table, 0..rows, frame.rows_mut());
                     }
                     segment += 1;
                 }
@@ -362,8 +362,9 @@ impl Scratch {
         self.kernel_failed = false;
     }
 
-    fn sums(&mut self) -> &mut [f64] {
-        cast_slice_mut(&mut self.frame.rows_mut()[..SUM_LANES])
+    #[inline(always)]
+    fn sums(&mut self) -> &mut [f64; SUM_LANES] {
+        bytemuck::cast_mut(self.frame.rows_mut().first_chunk_mut::<SUM_LANES>().expect("a frame begins with the sums"))
     }
 
     fn failures(&mut self) -> &mut [i64] {

@@ -1,8 +1,8 @@
 //! Encodes vector loops for 64-bit Arm.
 //!
-//! The arguments are the argument table in `x0`, the bytes of a column that remain in `x1`, the frame in `x2` and the
-//! constants in `x3`. `x4` is the offset into the columns, and `x5` the address of the current rows of one column. `x6`,
-//! `v30` and `v31` are temporaries.
+//! The arguments are the argument table in `x0`, the bytes of a column that remain in `x1`, the frame in `x2`, the
+//! constants in `x3` and the offset into the columns in `x4`. `x5` is the address of the current rows of one column.
+//! `x6`, `v30` and `v31` are temporaries.
 
 #![allow(clippy::useless_conversion, reason = "the assembler's macro converts each register number")]
 
@@ -27,7 +27,6 @@ pub(super) fn is_supported() -> bool {
 /// Returns a position-independent function that runs `loops`.
 pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
     let mut code = Assembler::new(0);
-    emit!(code; mov x4, xzr);
     for (index, VectorLoop { vectors, body, .. }) in loops.iter().enumerate() {
         let (start, test) = (code.new_dynamic_label(), code.new_dynamic_label());
         let bytes = vector_offset(*vectors);

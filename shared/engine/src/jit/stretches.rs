@@ -1,10 +1,13 @@
 //! Runs compiled code as the inner loop over a short axis, with little work between two calls.
 
 use super::{Compiled, PASS_ROWS, Scratch};
+use multiversion::multiversion;
 use smallvec::SmallVec;
 
 /// Divides the rows of a call into stretches of equal length.
 pub(crate) struct Stretches<'a> {
+    /// The rows of the call, and of one stretch.
+    pub rows: usize,
     pub len: usize,
     /// The position of the first row in its stretch.
     pub offset: usize,
@@ -18,51 +21,95 @@ impl Compiled {
     pub(crate) fn is_one_loop(&self) -> bool {
         self.plan.slots == 0 && self.plan.steps.len() == 1
     }
+}
 
-    /// Like [`Self::run`], for code that [is one loop](Self::is_one_loop).
-    pub(crate) fn run_stretches(
-        &self,
-        scratch: &mut Scratch,
-        inputs: &[&[u64]],
-        outs: &mut [&mut [u64]],
-        stretches: &Stretches<'_>,
-    ) -> bool {
-        assert!(
-            self.is_one_loop() && !self.options.sums && outs.len() == self.results,
-            "the code does not fit the call"
-        );
-        let (follows, uniform) = (&stretches.inputs[..self.inputs], &self.options.uniform[..self.inputs]);
-        scratch.prepare(self);
-        scratch.table.resize(self.inputs + self.results, 0);
-        let (all, mut done, mut offset, mut stretch) = (outs[0].len(), 0, stretches.offset, 0);
-        while done < all {
-            let rows = (stretches.len - offset).min(all - done);
-            let input = |index: usize| match (uniform[index], follows[index]) {
-                (true, follows) => &inputs[index][if follows { stretch } else { 0 }..][..1],
-                (false, follows) => &inputs[index][if follows { offset } else { done }..][..rows],
-            };
-            let own_outs = outs.iter_mut().map(|out| &mut out[done..][..rows]);
-            if rows < PASS_ROWS {
-                let inputs: SmallVec<[_; 16]> = (0..self.inputs).map(input).collect();
-                self.padded(scratch, &inputs, &mut own_outs.collect::<SmallVec<[_; 16]>>(), rows);
-            } else {
-                let (of_inputs, of_outs) = scratch.table.split_at_mut(self.inputs);
-                for (index, entry) in of_inputs.iter_mut().enumerate() {
-                    let values = input(index);
-                    *entry = if uniform[index] { values[0] } else { values.as_ptr().expose_provenance() as u64 };
-                }
-                for (entry, out) in of_outs.iter_mut().zip(own_outs) {
-                    *entry = out.as_mut_ptr().expose_provenance() as u64;
-                }
-                // SAFETY: the code has no slots, each address is that of a slice of `rows` values, and the results are
-                // borrowed mutably.
-                #[allow(unsafe_code, reason = "machine code is called by address")]
-                unsafe {
-                    self.code.call(0, &scratch.table, rows, scratch.frame.rows_mut());
-                }
-            }
-            (done, offset, stretch) = (done + rows, 0, stretch + 1);
-        }
-        scratch.has_failed()
+/// Returns the lanes in the order that begins with lane `first`, modulo their number.
+#[inline(always)]
+pub(crate) fn rotated(lanes: &[f64; PASS_ROWS], first: usize) -> [f64; PASS_ROWS] {
+    let mut rotated = *lanes;
+    if !first.is_multiple_of(PASS_ROWS) {
+        rotated.copy_from_slice(&[*lanes; 2].as_flattened()[first % PASS_ROWS..][..PASS_ROWS]);
     }
+    rotated
+}
+
+/// Does [`Compiled::run`] into `outs`, or [`Compiled::sum`] into `lanes`, for code that is one loop.
+#[multiversion(targets("x86_64+avx2"))]
+pub(crate) fn run_stretches(
+    compiled: &Compiled,
+    scratch: &mut Scratch,
+    inputs: &[&[u64]],
+    outs: &mut [&mut [u64]],
+    lanes: &mut [f64; PASS_ROWS],
+    stretches: &Stretches<'_>,
+) -> bool {
+    /// The window that begins at index n selects the last n lanes.
+    static LAST_LANES: [[u64; PASS_ROWS]; 2] = [[0; PASS_ROWS], [u64::MAX; PASS_ROWS]];
+    let (&Stretches { rows: all, len, mut offset, inputs: follows }, sums) = (stretches, compiled.options.sums);
+    let uniform = &compiled.options.uniform;
+    assert!(
+        compiled.is_one_loop() && inputs.len() == compiled.inputs && offset < len,
+        "the code does not fit the call"
+    );
+    assert_eq!(outs.len(), if sums { 0 } else { compiled.results }, "wrong number of result columns");
+    let mut table = SmallVec::<[u64; 32]>::new();
+    // The uniform inputs and the columns whose entries change with each stretch.
+    let (mut changing, mut advancing) = (SmallVec::<[usize; 16]>::new(), SmallVec::<[usize; 16]>::new());
+    for (index, input) in inputs.iter().enumerate() {
+        let values = if uniform[index] { input } else { &input[..if follows[index] { len } else { all }] };
+        table.push(if uniform[index] { values[0] } else { values.as_ptr().expose_provenance() as u64 });
+        match (uniform[index], follows[index]) {
+            (true, true) => changing.push(index),
+            (false, false) => advancing.push(index),
+            _ => {}
+        }
+    }
+    advancing.extend(inputs.len()..inputs.len() + outs.len());
+    table.extend(outs.iter_mut().map(|out| out[..all].as_mut_ptr().expose_provenance() as u64));
+    table.resize(compiled.inputs + compiled.results, 0);
+    let (table, changing, advancing) = (&mut table[..], &changing[..], &advancing[..]);
+    // Each column's address is that of the current stretch, although the first one may begin before the column.
+    advancing.iter().for_each(|index| table[*index] = table[*index].wrapping_sub((offset * size_of::<u64>()) as u64));
+    scratch.prepare(compiled);
+    let (mut done, mut stretch, mut next_lanes) = (0, 0, *lanes);
+    while done < all {
+        let rows = (len - offset).min(all - done);
+        let (end, tail) = (offset + rows, if sums { rows % PASS_ROWS } else { 0 });
+        changing.iter().for_each(|index| table[*index] = inputs[*index][stretch]);
+        // SAFETY: the code has no slots, and is called only for rows from `offset` to `end`. Those are within a stretch,
+        // and are the rows from `done` on of the advancing columns, which have `all` rows. Results are borrowed mutably.
+        #[allow(unsafe_code, reason = "machine code is called by address")]
+        let call =
+            |scratch: &mut Scratch, rows| unsafe { compiled.code.call(0, table, rows, scratch.frame.rows_mut()) };
+        if rows < PASS_ROWS {
+            let input = |index: usize| match (uniform[index], follows[index]) {
+                (true, _) => &table[index..=index],
+                (false, follows) => &inputs[index][if follows { offset } else { done }..],
+            };
+            let inputs: SmallVec<[_; 16]> = (0..inputs.len()).map(input).collect();
+            let mut outs: SmallVec<[_; 16]> = outs.iter_mut().map(|out| &mut out[done..][..rows]).collect();
+            *scratch.sums() = [0.0; PASS_ROWS];
+            compiled.padded(scratch, &inputs, &mut outs, rows);
+            *scratch.sums() = rotated(scratch.sums(), rows);
+        } else {
+            *scratch.sums() = next_lanes;
+            call(scratch, offset..end - tail);
+            next_lanes = std::mem::take(scratch.sums());
+            if tail > 0 {
+                call(scratch, end - PASS_ROWS..end);
+            }
+        }
+        if tail > 0 {
+            // The frame's last lanes hold the results of the last rows. The next stretch begins in the lane after them.
+            next_lanes = rotated(&next_lanes, tail);
+            let (results, masks) = (*scratch.sums(), &LAST_LANES.as_flattened()[tail..][..PASS_ROWS]);
+            for lane in 0..PASS_ROWS {
+                next_lanes[lane] += f64::from_bits(results[lane].to_bits() & masks[lane]);
+            }
+        }
+        advancing.iter().for_each(|index| table[*index] = table[*index].wrapping_add((len * size_of::<u64>()) as u64));
+        (done, offset, stretch) = (done + rows, 0, stretch + 1);
+    }
+    *lanes = rotated(&next_lanes, all.wrapping_neg());
+    scratch.has_failed()
 }
