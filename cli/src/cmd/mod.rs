@@ -294,10 +294,15 @@ const WATCHED_LOG_LEVEL: &str = "error,quipu_node::objects=warn";
 /// Runs the command line.
 pub(crate) fn main(version: &'static str) -> ExitCode {
     completions::answer_shell();
-    match common::parse() {
-        Some((globals, CommonCommand::Eval(args))) => return start(Cli { globals, command: Command::Eval(*args) }),
-        Some((globals, CommonCommand::Map(args))) => return start(Cli { globals, command: Command::Map(args) }),
-        None => {}
+    if let Some((globals, command)) = common::parse() {
+        let command = match command {
+            CommonCommand::Eval(args) => Command::Eval(*args),
+            CommonCommand::Map(args) => Command::Map(args),
+            CommonCommand::Sweep(args) => Command::Sweep(*args),
+            CommonCommand::Sample(args) => Command::Sample(*args),
+            CommonCommand::Submit(args) => Command::Submit(args),
+        };
+        return start(Cli { globals, command });
     }
     // Building or freeing clap's command tree takes longer than evaluating a formula, so build the tree once and leak
     // it.

@@ -278,7 +278,8 @@ impl TableIndex {
             return Ok(());
         }
         let mut indexer = RecordIndexer::new(&self.schema)?;
-        let mut buffer = vec![0; READ_BYTES];
+        // Clearing a full buffer would take a tenth of the time of a small job.
+        let mut buffer = vec![0; READ_BYTES / 32];
         let mut known = 0;
         while !self.stopped.load(Ordering::Relaxed) {
             let Some(len) = read(&mut buffer)? else { continue };
@@ -290,6 +291,9 @@ impl TableIndex {
                 return Ok(());
             }
             indexer.push(&buffer[..len])?;
+            if len == buffer.len() {
+                buffer.resize(READ_BYTES, 0);
+            }
             let found = indexer.offsets();
             // The byte range of a block is known only once the next block begins.
             let whole = (found.len() as u64).saturating_sub(1) * BLOCK_ROWS;
