@@ -108,7 +108,7 @@ impl OutputOptions {
             (Format::Xlsx, false, Some(spec)) => {
                 encode::reductions_as_xlsx(spec, &session.formula_limits, self.warn(ui))
             }
-            (Format::Chart | Format::Svg, true, Some(spec)) => ChartEncoder::for_rows(format, spec),
+            (Format::Chart | Format::Svg, _, Some(spec)) => ChartEncoder::for_job(format, spec, has_rows),
             (_, true, _) => for_rows(format),
             (_, false, _) => for_reductions(format),
         };

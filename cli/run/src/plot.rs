@@ -60,7 +60,7 @@ pub(crate) async fn smaller_results(session: &Session, spec: &JobSpec, no_wait: 
     let has_histogram =
         reductions.any(|own| matches!(own, Reduction::Histogram { .. } | Reduction::AutoHistogram { .. }));
     let mut documents = Vec::new();
-    if !spec.uncertainty.shows_errors() || spec.has_groups() || has_histogram {
+    if !spec.uncertainty.shows_errors() || !spec.reduces() || spec.has_groups() || has_histogram {
         return Ok(documents);
     }
     let rows_min = ROWS_MIN * u64::from(spec.uncertainty.replicate_count().unwrap_or(1));

@@ -3,7 +3,10 @@
 //! Brackets are letters of a name, so `z[3]` is also a valid name of a plain draw. Such draws are indexed only if the
 //! job's formulas read one of them with another index, or pass it to a function that has an index.
 
+use crate::error::CompileError;
+use quipu_formula::name_tokens;
 use quipu_kernel::syntax::is_name_char;
+use quipu_spec::error::Code;
 use quipu_spec::job::{Draw, JobKind, JobSpec, Scalar};
 use std::collections::{HashMap, HashSet};
 
@@ -49,4 +52,56 @@ pub(crate) fn indexed_draws(spec: &JobSpec) -> Vec<(&Draw, usize)> {
     let mut draws = Vec::from_iter(by_base.into_values().flatten());
     draws.sort_unstable_by_key(|(draw, _)| &draw.name);
     draws
+}
+
+/// Refuses a formula or a column name that has `z[3]`, if `is_indexed` says that this is the name of an indexed draw.
+///
+/// # Errors
+/// The index is out of range.
+pub fn check_length_as_index(text: &str, is_indexed: &dyn Fn(&str) -> bool) -> Result<(), CompileError> {
+    if !text.contains('[') {
+        return Ok(());
+    }
+    let names = name_tokens(text);
+    let all: HashSet<&str> = names.iter().map(String::as_str).collect();
+    // In `z[n]`, a local variable may hide the constant `n`. Each row then checks the index.
+    let mut found = names.iter().filter(|name| is_indexed(name)).filter_map(|name| parts(name));
+    let Some((base, length)) = found.find(|(_, length)| !all.contains(length)) else { return Ok(()) };
+    let message = format!("{base}[{length}] is out of range: {base} has {length} elements, and the first is {base}[0]");
+    Err(CompileError::Spec { code: Code::BadName, message })
+}
+
+/// Applies [`check_length_as_index`] to every formula and column name of a job.
+pub(crate) fn check_lengths(spec: &JobSpec) -> Result<(), CompileError> {
+    let indexed: HashSet<&str> = indexed_draws(spec).into_iter().map(|(draw, _)| draw.name.as_str()).collect();
+    // A formula around an indexed draw has the draw's name, and is refused with a message of its own.
+    if indexed.is_empty() || spec.all_draws().any(|draw| draw.formula.is_some() && indexed.contains(&*draw.name)) {
+        return Ok(());
+    }
+    let sorted = spec.sort.iter().chain(spec.row_sort_keys()).map(|key| &key.column);
+    let names = spec.select.iter().chain(&spec.drop).chain(spec.rename.keys()).chain(sorted).map(String::as_str);
+    spec.formulas().chain(names).try_for_each(|text| check_length_as_index(text, &|name| indexed.contains(name)))
+}
+
+/// Rewords the error of a formula that takes a plain draw such as `z[3]` for an indexed one.
+pub(crate) fn explain_plain_draw(spec: &JobSpec, mut refused: CompileError) -> CompileError {
+    let CompileError::Formula { error, .. } = &mut refused else { return refused };
+    let unknown = error.message.split_once("unknown variable ").and_then(|(_, rest)| rest.split(':').next());
+    let explain = |Draw { name, .. }: &Draw| {
+        let (base, length) = parts(name)?;
+        if unknown == Some(base) {
+            return Some(format!(
+                "{base} needs an index: read one element, as in {base}[0], or all in a loop, as in total = 0.0; \
+                 for(k, {length}, total += {base}[k]); total"
+            ));
+        }
+        let has_index = unknown.and_then(|word| word.split_once('[')).is_some_and(|(own, _)| own == base)
+            || (error.message.ends_with("has elements") && error.message.split(' ').any(|word| word == base));
+        (has_index && spec.all_draws().any(|draw| draw.name == base))
+            .then(|| format!("two draws are named {base}: {base} and {name}; rename one of them"))
+    };
+    if let Some(message) = spec.all_draws().find_map(explain) {
+        error.message = message;
+    }
+    refused
 }

@@ -15,7 +15,7 @@ pub mod column_list;
 mod error;
 pub mod estimates;
 mod expression;
-mod indexed;
+pub mod indexed;
 pub mod lookup;
 pub mod lower;
 pub mod names;

@@ -8,7 +8,7 @@ use quipu_spec::job::{
     Axis, AxisValues, INDEX_COLUMNS, INPUT_COLUMN, JobKind, JobSpec, ResultFormat, Scalar, error_columns,
 };
 use serde_json::{Map, Value};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 const BARS_MAX: usize = 200;
 /// Up to this many groups are drawn as bars, even if their keys are numbers.
@@ -24,6 +24,8 @@ pub struct ChartKeys {
     are_groups: bool,
     /// The axes whose points have a constant ratio.
     logarithmic: Vec<String>,
+    /// The new name of each renamed column.
+    rename: BTreeMap<String, String>,
 }
 
 impl ChartKeys {
@@ -41,7 +43,18 @@ impl ChartKeys {
         let axes = if let JobKind::Sweep { axes, .. } = &spec.kind { axes } else { &spec.over };
         let logarithmic =
             axes.iter().filter(|axis| is_logarithmic(axis)).map(|axis| renamed(axis.name.clone())).collect();
-        Self { names: kept.map(renamed).collect(), are_groups: !spec.by.is_empty(), logarithmic }
+        Self {
+            names: kept.map(renamed).collect(),
+            are_groups: !spec.by.is_empty(),
+            logarithmic,
+            rename: spec.rename.clone(),
+        }
+    }
+
+    /// Returns the names that the error bars of the column `name` have in the output.
+    fn error_columns(&self, name: &str) -> [String; 3] {
+        let old = self.rename.iter().find(|(_, new)| *new == name).map_or(name, |(old, _)| old);
+        error_columns(old).map(|name| self.rename.get(&name).cloned().unwrap_or(name))
     }
 }
 
@@ -57,8 +70,8 @@ pub fn charts_of(result: &[u8], format: ResultFormat, keys: &ChartKeys) -> Resul
         ResultFormat::Json => {
             let documents = serde_json::Deserializer::from_slice(result).into_iter().map_while(Result::ok);
             match &Vec::<Value>::from_iter(documents)[..] {
-                [only] => document_charts(only),
-                several => convergence_charts(several),
+                [only] => document_charts(only, keys),
+                several => convergence_charts(several, keys),
             }
         }
         ResultFormat::Csv => column_charts(csv_columns(result), keys)?,
@@ -70,7 +83,7 @@ pub fn charts_of(result: &[u8], format: ResultFormat, keys: &ChartKeys) -> Resul
 
 /// Charts each histogram of a result document, with a marker at each quantile. If the document has no histogram, each
 /// number is drawn as a bar.
-fn document_charts(document: &Value) -> Vec<Chart> {
+fn document_charts(document: &Value, keys: &ChartKeys) -> Vec<Chart> {
     let results = || document["result"].as_object().into_iter().flatten();
     // Returns the formula that an aggregate's name refers to, if any. A histogram shows the quantiles of the same
     // formula: `histogram(x)` shows `median(x)` and `quantile(x,0.9)`, and a plain `histogram` shows the quantiles that
@@ -86,14 +99,18 @@ fn document_charts(document: &Value) -> Vec<Chart> {
         if edges.len() != counts.len() + 1 {
             return None;
         }
-        let x = ChartAxis::around(edges.iter().copied())?;
+        let (x, low, high) = (ChartAxis::around(edges.iter().copied())?, edges[0], edges[counts.len()]);
+        // The axis spans exactly the bins, however narrow they are.
+        let x = if high - low >= 1e-300 { ChartAxis { low, high, ..x } } else { x };
         let y = ChartAxis::around(counts.iter().map(|count| *count as f64).chain([0.0, 1.0]))?;
         let is_mark = |other: &str| {
             let is_same = subject(other) == subject(name) || (other == "median(estimate)" && subject(name).is_none());
-            matches!(other.split('(').next(), Some("quantile" | "median")) && is_same
+            matches!(other.split('(').next(), Some("quantile" | "median" | "interval")) && is_same
         };
         let marks = results().filter(|(other, _)| is_mark(other));
-        let marks = marks.filter_map(|(other, at)| Some((clipped(other, CHARS_MAX), at.as_f64()?)));
+        let marks = marks
+            .flat_map(|(other, at)| TextColumn { cells: vec![json_text(at)], ..TextColumn::named(other) }.split_ends());
+        let marks = marks.filter_map(|mark| Some((mark.title(), number(&mark.cells[0])?)));
         let marks = marks.filter(|(_, at)| (x.low..=x.high).contains(at)).collect();
         let over = clipped(&subject(name).unwrap_or_else(|| name.replace("histogram", "value")), CHARS_MAX);
         let outside = [("under", "below"), ("over", "above"), ("nan", "NaN")].into_iter().filter_map(|(key, word)| {
@@ -106,23 +123,31 @@ fn document_charts(document: &Value) -> Vec<Chart> {
     if !charts.is_empty() {
         return charts;
     }
-    let columns = result_columns(std::slice::from_ref(document));
+    result_bars(&result_columns(std::slice::from_ref(document), keys)).into_iter().collect()
+}
+
+/// Draws the last value of each numeric column as a bar.
+fn result_bars(columns: &[TextColumn]) -> Option<Chart> {
     let numbers = columns.iter().filter_map(|column| Some((column.title(), column.values(number)?.pop()?)));
-    bar_chart("results", "", numbers.collect()).into_iter().collect()
+    bar_chart("results", "", numbers.collect())
 }
 
 /// Returns a column for each result, with a row for each document.
-fn result_columns(documents: &[Value]) -> Vec<TextColumn> {
+fn result_columns(documents: &[Value], keys: &ChartKeys) -> Vec<TextColumn> {
     let results = documents.last().and_then(|last| last["result"].as_object()).into_iter().flatten();
     let cells = |name: &str| documents.iter().map(|document| json_text(&document["result"][name])).collect();
-    with_intervals(results.map(|(name, _)| TextColumn { cells: cells(name), ..TextColumn::named(name) }).collect())
+    with_intervals(
+        results.map(|(name, _)| TextColumn { cells: cells(name), ..TextColumn::named(name) }).collect(),
+        keys,
+    )
 }
 
-/// Charts each result that has error bars against the number of rows.
-fn convergence_charts(documents: &[Value]) -> Vec<Chart> {
+/// Charts each result that has error bars against the number of rows, and the others as bars.
+fn convergence_charts(documents: &[Value], keys: &ChartKeys) -> Vec<Chart> {
     let cells = documents.iter().map(|document| json_text(&document["rows"])).collect();
     let rows = TextColumn { cells, is_logarithmic: true, ..TextColumn::named("rows") };
-    let estimates = result_columns(documents).into_iter().filter(|column| !column.intervals.is_empty());
+    let (estimates, others): (Vec<_>, Vec<_>) =
+        result_columns(documents, keys).into_iter().partition(|column| !column.intervals.is_empty());
     let chart = |column: TextColumn| {
         let mut chart = lines(&rows, &rows.along()?, &[(column.title(), column.values(number)?)])?;
         if let ChartShape::Lines { y, lines, .. } = &mut chart.shape {
@@ -133,14 +158,14 @@ fn convergence_charts(documents: &[Value]) -> Vec<Chart> {
         }
         Some(chart)
     };
-    estimates.filter_map(chart).collect()
+    estimates.into_iter().filter_map(chart).chain(result_bars(&others)).collect()
 }
 
-/// Attaches the columns of error bars to the columns of their results.
-fn with_intervals(mut columns: Vec<TextColumn>) -> Vec<TextColumn> {
+/// Attaches the columns of error bars to the columns of their results, and splits those of `interval`.
+fn with_intervals(mut columns: Vec<TextColumn>, keys: &ChartKeys) -> Vec<TextColumn> {
     let mut attached = Vec::new();
     for index in 0..columns.len() {
-        let names = error_columns(&columns[index].name);
+        let names = keys.error_columns(&columns[index].name);
         let [_, Some(lows), Some(highs)] = names.each_ref().map(|name| columns.iter().find(|own| own.name == *name))
         else {
             continue;
@@ -151,7 +176,7 @@ fn with_intervals(mut columns: Vec<TextColumn>) -> Vec<TextColumn> {
         attached.extend(names);
     }
     columns.retain(|column| !attached.contains(&column.name));
-    columns
+    columns.into_iter().flat_map(TextColumn::split_ends).collect()
 }
 
 /// Returns a tornado chart for each value of the `keys`, which are the axes and the formula of a sensitivity analysis.
@@ -207,6 +232,23 @@ type Series = (String, Vec<ChartValue>);
 impl TextColumn {
     fn named(name: &str) -> Self {
         Self { name: name.to_owned(), cells: Vec::new(), intervals: Vec::new(), is_logarithmic: false }
+    }
+
+    /// Returns a column for each end if the cells are results of `interval`, and otherwise this column.
+    fn split_ends(self) -> Vec<Self> {
+        let end = |key: &str| {
+            let cell = |text: &String| match text.as_str() {
+                "" => Some(String::new()),
+                text => serde_json::from_str::<Value>(text).ok()?.get(key).map(json_text),
+            };
+            let cells: Vec<String> = self.cells.iter().map(cell).collect::<Option<_>>()?;
+            let has_value = cells.iter().any(|cell| !cell.is_empty());
+            has_value.then(|| Self { cells, ..Self::named(&format!("{key} {}", self.name)) })
+        };
+        match (end("low"), end("high")) {
+            (Some(low), Some(high)) => vec![low, high],
+            _ => vec![self],
+        }
     }
 
     fn title(&self) -> String {
@@ -285,7 +327,7 @@ fn json_columns(result: &[u8]) -> Vec<TextColumn> {
 }
 
 fn column_charts(columns: Vec<TextColumn>, wanted: &ChartKeys) -> Result<Vec<Chart>, ChartError> {
-    let mut columns = with_intervals(columns);
+    let mut columns = with_intervals(columns, wanted);
     if let [keys @ .., input, first, total] = &columns[..]
         && input.name == INPUT_COLUMN
         && [&*first.name, &*total.name] == INDEX_COLUMNS

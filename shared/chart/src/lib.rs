@@ -127,8 +127,8 @@ impl ChartAxis {
     fn around(values: impl Iterator<Item = f64>) -> Option<Self> {
         let finite = values.filter(|value| value.is_finite());
         let (low, high) = finite.fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), x| (low.min(x), high.max(x)));
-        // Pad a range that is too narrow for labels to distinguish its ends.
-        let padding = if high - low < (low.abs() * 1e-10).max(1e-300) { low.abs().max(1.0) * 0.5 } else { 0.0 };
+        // Pad a range that is no wider than a few rounding errors.
+        let padding = if high - low < (low.abs() * 2e-15).max(1e-300) { low.abs().max(1.0) * 0.5 } else { 0.0 };
         let (low, high) = (low - padding, high + padding);
         (high - low).is_finite().then_some(Self { low, high, scale: AxisScale::Linear })
     }

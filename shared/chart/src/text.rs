@@ -44,7 +44,10 @@ impl Display for Chart {
             }
             ChartShape::Bars { axis, bars } => write_bars(f, axis, bars),
             ChartShape::Bins { x, y, edges, counts, marks, outside } => {
-                let labels = edges.windows(2).map(|edges| format!("{} to {}", x.label(edges[0]), x.label(edges[1])));
+                let range = |edges: &[f64]| format!("{} to {}", x.label(edges[0]), x.label(edges[1]));
+                let fits = edges.windows(2).all(|edges| range(edges).chars().count() <= LABEL_CHARS_MAX);
+                let labels =
+                    edges.windows(2).map(|edges| if fits { range(edges) } else { format!("≥ {}", x.label(edges[0])) });
                 let values = counts.iter().map(|count| ChartValue {
                     text: count.to_string(),
                     number: *count as f64,

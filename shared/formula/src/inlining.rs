@@ -42,6 +42,11 @@ pub(super) fn loop_variable_name(name: &str, number: usize) -> String {
     format!("{name}{CALL_MARK}loop{number}")
 }
 
+/// Returns whether a loop's variable belongs to an inlined call.
+pub(super) fn is_inlined_loop(variable: &str) -> bool {
+    variable.matches(CALL_MARK).count() > 1
+}
+
 impl Definitions {
     /// Inlines the calls of user-defined functions. Returns `None` if the formula calls none.
     pub(super) fn inline(

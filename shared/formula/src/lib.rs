@@ -78,7 +78,7 @@ pub use library::{FunctionLibrary, add_needed, defined_name, split_definitions};
 pub use literal::parse_literal;
 pub use modules::{define_module, module_file, shown_definition};
 pub use names::{NameTable, NamedColumn, viewed_column};
-pub use parse::Formula;
+pub use parse::{Formula, name_tokens};
 pub use pruning::Conjuncts;
 pub use quipu_spec::evaluation::FormulaLimits;
 pub use quipu_syntax::call_sites::{CallSite, call_sites};

@@ -5,18 +5,20 @@ use super::definitions::Definitions;
 use super::error::{ErrorCode, FormulaError, echo};
 use super::functions::{self, FunctionInfo};
 use super::grammar;
+use super::inlining::{is_inlined_loop, plain_name};
 use super::loop_syntax::LoopSyntax;
 use super::lowering::Lowering;
 use super::program::{Part, Program};
 use super::resolve::resolve;
 use super::scan::{self, FormulaToken, Kind};
 use super::stack::with_levels;
-use super::tree::{Tree, arity, assigns, is_null, target, unwrapped, walk};
+use super::tree::{SpecialCall, Tree, arity, assigns, is_null, special_call, target, unwrapped, walk};
 use super::usage::Names;
 use evalexpr::{EvalexprError, Node, Operator, Value};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::Division;
 use quipu_syntax::call_sites::read_as_variables;
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -55,10 +57,35 @@ pub(super) struct IndexCall<'t> {
     pub(super) index: &'t Node,
 }
 
+/// Returns the variables that a text reads, assigns or declares, without backticks. Brackets count as letters. A text
+/// that cannot be tokenised has none.
+pub fn name_tokens(text: &str) -> Vec<String> {
+    let tokens = scan::scan(text, &FormulaLimits::CEILING).unwrap_or_default();
+    let names = tokens.into_iter().filter(|token| matches!(token.kind, Kind::Name | Kind::Target));
+    names.map(|token| scan::quoted_name(&token.name).unwrap_or(token.name)).collect()
+}
+
 impl Formula {
     /// Parses a formula within limits. Its names are not checked: see [`Formula::check`].
     pub fn parse(text: &str, limits: &FormulaLimits) -> Result<Self, FormulaError> {
         Self::parse_calling(text, limits, Arc::default(), &Arc::default())
+    }
+
+    /// Returns the variable of each loop in the formula's own text, with the inputs that the loop's steps read.
+    pub fn loop_reads(&self) -> Vec<(&str, Vec<&str>)> {
+        let mut loops = Vec::new();
+        if self.names().has_loops {
+            let inputs: HashSet<&str> = self.variables().iter().map(String::as_str).collect();
+            walk(self.tree(), self.tokens(), |node, _| {
+                if let Some(SpecialCall::Loop(call)) = special_call(node)
+                    && !is_inlined_loop(call.variable)
+                {
+                    loops
+                        .push((plain_name(call.variable), call.reads().filter(|name| inputs.contains(name)).collect()));
+                }
+            });
+        }
+        loops
     }
 
     /// Parses a formula that may call the user-defined functions in `definitions`.

@@ -185,6 +185,14 @@ impl<'t> LoopCall<'t> {
         &self.arguments[self.kind.repeated_arguments(self.arguments.len()).unwrap_or_default()]
     }
 
+    /// Returns the variables that each step reads.
+    pub(super) fn reads(self) -> impl Iterator<Item = &'t str> {
+        self.repeated().iter().flat_map(nodes_of).filter_map(|node| match node.operator() {
+            Operator::VariableIdentifierRead { identifier } => Some(identifier.as_str()),
+            _ => None,
+        })
+    }
+
     /// Returns the number of steps or panels.
     pub(super) fn count(self) -> Option<&'t Node> {
         self.arguments.get(if self.kind == LoopKind::For { 1 } else { 4 })

@@ -433,6 +433,10 @@ impl<'a> Findings<'a> {
     fn visit_loop(&mut self, call: LoopCall<'a>, token: Option<usize>) -> Types {
         let result = if call.kind == LoopKind::For { Types::INT } else { Types::FLOAT };
         self.assigned.insert(call.variable, result);
+        if call.kind != LoopKind::For && call.reads().all(|name| name != call.variable) {
+            let (function, variable) = (call.kind.name(), echo(plain_name(call.variable)));
+            self.note(format!("the formula of {function} does not read its variable {variable}"));
+        }
         for (index, (argument, is_repeated)) in call.arguments().enumerate() {
             let given = if is_repeated { self.repeated(argument) } else { self.visit(argument) };
             let wanted = match (call.kind, index) {

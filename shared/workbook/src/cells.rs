@@ -6,6 +6,7 @@
 
 use super::values::BookValue;
 use super::{BookError, BookSchemas, BookSpan, BookText, ERRORS_MAX, REDUCE, Workbook};
+use quipu_calc::indexed::check_length_as_index;
 use quipu_calc::lookup::{JoinColumns, check_keys};
 use quipu_calc::names::add_columns;
 use quipu_calc::totals::PassCall;
@@ -533,9 +534,16 @@ impl<'b> CellGraph<'b> {
         self.schemas.input.is_none() || self.book.is_partial || is_unopened
     }
 
+    /// Refuses an index that is the length of its draw. A pass with no other index would take it for a plain draw.
+    pub(crate) fn check_lengths(&mut self, text: &BookText) -> Option<()> {
+        let checked = check_length_as_index(&text.text, &|name| self.indexed.contains(&name.to_owned()));
+        checked.map_err(|error| self.refuse(&text.at, error.code(), error.to_string())).ok()
+    }
+
     /// Checks a formula of a cell and returns its type, or `None` if it is invalid or reads a value of unknown type.
     fn check_formula(&mut self, id: usize, at: usize) -> Option<ColumnType> {
         let (formula, text) = (self.nodes[id].formulas[at].clone(), self.nodes[id].texts[at].clone());
+        self.check_lengths(&text)?;
         let (mut columns, mut bindings, mut unsure) = (Vec::new(), Vec::new(), Vec::new());
         let mut has_unknown = false;
         for name in formula.variables() {

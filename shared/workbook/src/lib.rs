@@ -353,6 +353,8 @@ impl Workbook {
     pub fn results(&self) -> Vec<String> {
         let has_columns = !(self.set.is_empty() && self.select.is_empty());
         let has_rows = has_columns || self.edits.contains_key(ROWS) || self.groups.is_empty();
+        let is_stopped = self.model.until.is_some() && (self.model.sensitivity || !self.groups.is_empty());
+        let has_rows = has_rows && (!is_stopped || self.outputs.contains_key(ROWS));
         let mut names: Vec<String> = self.groups.keys().cloned().chain(has_rows.then(|| ROWS.to_owned())).collect();
         names.sort_by_key(|name| ((name == ROWS) == self.model.rows.is_some(), name != REDUCE));
         if self.model.sensitivity {

@@ -134,7 +134,7 @@ impl CellGraph<'_> {
 
     /// Adds the axes, the draws and the sampling options to the query of a pass.
     pub(crate) fn add_model_to(&self, query: &mut Query, draft: &PassDraft) -> Result<(), CompileError> {
-        let (book, model) = (self.book, &self.book.model);
+        let model = &self.book.model;
         let is_needed = |draw: &&Draw| self.by_name.get(&draw.name).is_some_and(|id| draft.needs.contains(id));
         query.draws = model.draws.iter().map(|(_, draw)| draw).filter(is_needed).cloned().collect();
         query.over = model.axes.iter().map(|(_, axis)| axis.clone()).collect();
@@ -148,11 +148,16 @@ impl CellGraph<'_> {
             let message = format!("error bars need independent rows, but {name} makes each row depend on the others");
             return Err(CompileError::Spec { code: Code::BadField, message });
         }
-        if draft.result != ROWS && draft.is_wanted {
-            (query.errors, query.replicates) = (model.errors, model.replicates);
-            if book.results().first() == Some(&draft.result) {
-                query.until = model.until.as_ref().map(|until| until.text.clone());
+        if draft.result == ROWS {
+            if model.until.is_some() {
+                let message = "until chooses the number of draws for one result; to list them, give that number as \
+                               sample.rows instead";
+                return Err(CompileError::Spec { code: Code::BadField, message: message.into() });
             }
+            query.replicates = if model.method == SampleMethod::Random { None } else { model.replicates };
+        } else if draft.is_wanted {
+            (query.errors, query.replicates) = (model.errors, model.replicates);
+            query.until = model.until.as_ref().map(|until| until.text.clone());
         }
         if query.sensitivity {
             query.by = query.over.iter().map(|axis| axis.name.clone().into()).collect();

@@ -154,6 +154,7 @@ impl CellGraph<'_> {
             self.refuse(&file.at, Code::BadWorkbook, format!("{} is an input or another output too", file.text));
         }
         for column in &book.select {
+            self.check_lengths(column);
             if !self.by_name.contains_key(&column.text) && !self.may_exist(&column.text) {
                 self.refuse(&column.at, Code::BadName, format!("there is no column {:.80} to select", column.text));
             }

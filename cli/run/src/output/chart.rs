@@ -19,9 +19,10 @@ impl ChartEncoder {
         Self { format, rendered, keys: ChartKeys::default(), result: Vec::new() }
     }
 
-    /// Creates an encoder for the NDJSON rows of `spec`.
-    pub(crate) fn for_rows(format: Format, spec: &JobSpec) -> Box<dyn Encoder> {
-        Box::new(Self { keys: ChartKeys::from_spec(spec), ..Self::new(format, ResultFormat::Ndjson) })
+    /// Creates an encoder for the NDJSON rows or the JSON document of `spec`.
+    pub(crate) fn for_job(format: Format, spec: &JobSpec, has_rows: bool) -> Box<dyn Encoder> {
+        let rendered = if has_rows { ResultFormat::Ndjson } else { ResultFormat::Json };
+        Box::new(Self { keys: ChartKeys::from_spec(spec), ..Self::new(format, rendered) })
     }
 }
 

@@ -235,11 +235,17 @@ pub(super) fn deadline_passed(job: JobId, deadline_ms: u64) -> ServiceError {
 fn row_failed(entry: &JobEntry, row: u64) -> ServiceError {
     let view = entry.view();
     let known = view.row_errors.iter().find(|error| error.row == row);
+    let describe = |error: &RowError| {
+        if entry.admitted.spec.uncertainty.sensitivity {
+            format!("{error}; give such rows a value with if(..) or try(..)")
+        } else {
+            quipu_master_stages::graph::failed_row_message(error)
+        }
+    };
     ServiceError {
         kind: ErrorKind::Evaluation,
         code: known.map_or_else(|| Code::RowFailed.into(), |error| error.code.clone()),
-        message: known
-            .map_or_else(|| format!("row {} failed", row + 1), quipu_master_stages::graph::failed_row_message),
+        message: known.map_or_else(|| format!("row {} failed", row + 1), describe),
         place: None,
         retry_after_s: None,
     }

@@ -14,6 +14,7 @@ use super::windows::{WindowPass, has_window_call};
 use super::worker_spec::{lean, without_typed_nulls};
 use crate::error::CompileError;
 use crate::estimates::as_computed;
+use crate::indexed::{check_lengths, explain_plain_draw};
 use crate::names::{name_table, text_views};
 use crate::result_list::with_complete_groups;
 use crate::row_number::reads_row_number;
@@ -177,6 +178,7 @@ impl JobProgram {
     pub fn compile(spec: &JobSpec, limits: &FormulaLimits, tier: TierChoice) -> Result<Self, CompileError> {
         check_fields(spec)?;
         check_uncertainty(spec, limits)?;
+        check_lengths(spec)?;
         let spec = &*with_complete_groups(spec);
         if !has_window_call(spec) {
             return Self::compile_bound(spec, limits, tier);
@@ -333,7 +335,7 @@ impl JobProgram {
         condition: Option<&str>,
         tier: TierChoice,
     ) -> Result<(), CompileError> {
-        self.take_own_formulas(text, name, condition, tier)?;
+        self.take_own_formulas(text, name, condition, tier).map_err(|error| explain_plain_draw(&self.spec, error))?;
         // Hidden sort keys are those that the output lacks, so they can be found only now that the output layout is
         // known.
         self.hidden_keys = self.find_hidden_keys()?;

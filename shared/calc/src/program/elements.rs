@@ -9,15 +9,17 @@ use quipu_formula::{Symbols, constant};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{Correlation, Draw};
+use std::sync::Arc;
 
 impl JobProgram {
-    /// Returns `draws` with the parameters of the indexed ones evaluated.
+    /// Returns `draws` with the parameters of the indexed ones evaluated, and records their warnings.
     pub(super) fn with_fixed_elements(
-        &self,
+        &mut self,
         draws: &[Draw],
         correlations: &[Correlation],
     ) -> Result<Vec<Draw>, CompileError> {
         let (mut draws, mut parser, bindings) = (draws.to_vec(), ParameterParser::new(self), &self.spec.bindings);
+        let mut notes = Vec::new();
         for draw in draws.iter_mut().filter(|draw| self.definitions.name_table().is_indexed(&draw.name)) {
             let error = |problem: &str| {
                 let message =
@@ -44,12 +46,15 @@ impl JobProgram {
                 rows: None,
             };
             let fixed = if parsed.reads.iter().all(is_constant) {
-                parsed.compile(&scope, false)?.fixed(&draw.name)
+                let mut compiled = parsed.compile(&scope, false)?;
+                notes.append(&mut compiled.notes);
+                compiled.fixed(&draw.name)
             } else {
                 None
             };
             *draw = fixed.ok_or_else(|| error("takes only literals and constants (-v) as parameters"))?;
         }
+        self.draw_notes.extend(notes);
         Ok(draws)
     }
 
@@ -83,14 +88,10 @@ impl JobProgram {
 
     /// Does [`Self::take_elements`] for the draws beside the rows of a table.
     pub(super) fn take_row_elements(&mut self) -> Result<(), CompileError> {
-        let counts = self.element_counts();
-        let (Some(drawn), false) = (&self.spec.draws, counts.is_empty()) else { return Ok(()) };
-        let source = SampleSource::with_indexed(
-            &self.with_fixed_elements(&drawn.variables, &[])?,
-            &counts,
-            ROWS_MAX,
-            drawn.seed,
-        );
+        let spec = Arc::clone(&self.spec);
+        let (Some(drawn), false) = (&spec.draws, self.element_counts().is_empty()) else { return Ok(()) };
+        let draws = self.with_fixed_elements(&drawn.variables, &[])?;
+        let source = SampleSource::with_indexed(&draws, &self.element_counts(), ROWS_MAX, drawn.seed);
         self.take_elements(&source.map_err(|error| refuse(Code::BadDraw)(&error))?);
         Ok(())
     }

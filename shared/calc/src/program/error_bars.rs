@@ -24,12 +24,29 @@ use quipu_spec::job::{ColumnType, INDEX_COLUMNS, QuantileMethod, Reduction, Scal
 const HITS_MIN: f64 = 100.0;
 
 /// How the error bar of a column is computed. The fields are the columns of hidden aggregates.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 enum Estimator {
-    Mean { count: usize, stddev: usize },
-    Probability { count: usize },
-    Quantile { low: usize, high: usize },
+    Mean {
+        count: usize,
+        stddev: usize,
+    },
+    Probability {
+        count: usize,
+    },
+    Quantile {
+        low: usize,
+        high: usize,
+    },
     Replicated,
+    /// A formula over the columns `sources`, or a number of successes. Its error is unknown if all replicates agree.
+    Derived {
+        sources: Vec<usize>,
+    },
+}
+
+/// Returns whether an estimate is so small that the squares of its deviations may have underflowed.
+fn has_underflow(value: f64, stderr: f64) -> bool {
+    value != 0.0 && value.abs() < 1e-140 && stderr < 1e-160
 }
 
 /// The error bars of a job. Columns are numbered as in [`ResultShape`]: keys, aggregates, then `formulas`.
@@ -100,10 +117,13 @@ impl JobProgram {
         plan.formulas =
             self.shape_of_replicates(keys.iter().cloned().chain(results.iter().map(typed)).collect(), irregular);
         let formulas = plan.formulas.numeric_formulas();
-        plan.bars.extend(formulas.map(|(column, name)| (name.to_owned(), column, Estimator::Replicated)));
+        let derived = |column| Estimator::Derived { sources: plan.formulas.sources(column) };
+        plan.bars.extend(formulas.map(|(column, name)| (name.to_owned(), column, derived(column))));
         let (shown, mut lacking) = (result_names(spec), Vec::new());
         if plan.replicates.is_none() {
-            let removed = plan.bars.extract_if(.., |(.., estimator)| matches!(estimator, Estimator::Replicated));
+            let removed = plan.bars.extract_if(.., |(.., estimator)| {
+                matches!(estimator, Estimator::Replicated | Estimator::Derived { .. })
+            });
             lacking.extend(removed.map(|(name, ..)| name).filter(|name| shown.contains(name)));
         }
         if spec.uncertainty.shows_errors() && !lacking.is_empty() {
@@ -145,6 +165,7 @@ impl ErrorPlan {
             (Reduction::Mean, _) if ty == ColumnType::Boolean => {
                 Estimator::Probability { count: column_of(Reduction::Count) }
             }
+            (Reduction::Sum, _) if ty == ColumnType::Boolean => Estimator::Derived { sources: Vec::new() },
             _ if self.replicates.is_some() => Estimator::Replicated,
             (Reduction::Mean, _) => {
                 Estimator::Mean { count: column_of(Reduction::Count), stddev: column_of(Reduction::Stddev) }
@@ -167,26 +188,38 @@ impl ErrorPlan {
     /// estimates of its replicates for each bar.
     pub(super) fn cells(&self, cell: &dyn Fn(usize) -> Scalar, replicates: &[Vec<f64>]) -> Vec<Scalar> {
         let number = |column: usize| number_of(&cell(column));
-        let bar = |index: usize| {
-            let (_, column, estimator) = self.bars[index];
-            let value = number(column)?;
-            // An estimate that is missing in a replicate has no error bar, because the others are a biased selection.
-            let is_complete = |own: &&Vec<f64>| self.replicates.is_some_and(|all| all.count() == own.len() as u64);
-            let replicated = || Some(ErrorBar::from_replicates(value, replicates.get(index).filter(is_complete)?));
-            match estimator {
-                Estimator::Mean { count, stddev } => Some(ErrorBar::for_mean(value, number(stddev)?, number(count)?)),
-                Estimator::Quantile { low, high } => Some(ErrorBar::from_interval(number(low)?, number(high)?)),
-                Estimator::Replicated => replicated(),
-                Estimator::Probability { count } => {
-                    let trials = (number(count)? / self.repeats).max(1.0);
-                    let bar = if value.min(1.0 - value) * trials < HITS_MIN { None } else { replicated() };
-                    // Stratified replicates can all have the same number of successes, although that is not exact.
-                    let bar =
-                        bar.filter(|bar| bar.stderr > 0.0).unwrap_or_else(|| ErrorBar::for_probability(value, trials));
-                    Some(ErrorBar { low: bar.low.max(0.0), high: bar.high.min(1.0), ..bar })
+        // The probabilities whose replicates do not give their error. They precede the formulas that read them.
+        let mut rare = Vec::new();
+        let mut bar =
+            |index: usize| {
+                let (_, column, ref estimator) = self.bars[index];
+                let value = number(column)?;
+                // An estimate that is missing in a replicate has no error bar, because the others are a biased selection.
+                let is_complete = |own: &&Vec<f64>| self.replicates.is_some_and(|all| all.count() == own.len() as u64);
+                let estimates = replicates.get(index).filter(is_complete);
+                let is_representable = |bar: &ErrorBar| !has_underflow(value, bar.stderr);
+                let replicated = || Some(ErrorBar::from_replicates(value, estimates?)).filter(is_representable);
+                // Replicates can all have the same number of successes, although that is not exact.
+                let varies = estimates.is_some_and(|all| all.iter().any(|own| *own != all[0]));
+                match *estimator {
+                    Estimator::Mean { count, stddev } => {
+                        Some(ErrorBar::for_mean(value, number(stddev)?, number(count)?)).filter(is_representable)
+                    }
+                    Estimator::Quantile { low, high } => Some(ErrorBar::from_interval(number(low)?, number(high)?)),
+                    Estimator::Replicated => replicated(),
+                    Estimator::Derived { ref sources } => {
+                        if varies && !sources.iter().any(|source| rare.contains(source)) { replicated() } else { None }
+                    }
+                    Estimator::Probability { count } => {
+                        let trials = (number(count)? / self.repeats).max(1.0);
+                        let bar =
+                            if varies && value.min(1.0 - value) * trials >= HITS_MIN { replicated() } else { None };
+                        rare.extend(bar.is_none().then_some(column));
+                        let bar = bar.unwrap_or_else(|| ErrorBar::for_probability(value, trials));
+                        Some(ErrorBar { low: bar.low.max(0.0), high: bar.high.min(1.0), ..bar })
+                    }
                 }
-            }
-        };
+            };
         let cells = |bar: ErrorBar| [bar.stderr, bar.low, bar.high].map(|x| Scalar::Float(canonical(x)));
         (0..self.bars.len()).flat_map(|index| bar(index).map_or([const { Scalar::Empty }; 3], cells)).collect()
     }

@@ -13,7 +13,7 @@ use quipu_formula::typed::{Join, JoinSource, TypedFormula};
 use quipu_formula::{Formula, FormulaType, Symbols};
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{ColumnType, JobKind, SymbolPolicy};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -22,6 +22,8 @@ use std::sync::Arc;
 const JOINED_OPERATIONS_MAX: usize = 400;
 /// The maximum number of formulas in a joined program. Each formula may occupy a register until the program ends.
 const JOINED_FORMULAS_MAX: usize = 100;
+/// The maximum number of loops that are checked for hidden variables. Each check visits all formulas.
+const LOOPS_NOTED_MAX: usize = 100;
 
 /// The formulas of a job in topological order: each formula comes after the formulas that it reads.
 #[derive(Debug)]
@@ -314,6 +316,22 @@ impl FormulaSet {
         FormulaFacts { result_type: None, cost_ns: self.cost_ns(), instructions: Some(lines), because: None }
     }
 
+    /// Returns a warning if one of the names that a loop in the formula `owner` reads is a formula that depends on the
+    /// name that the loop's `variable` hides.
+    fn hidden_variable_note(&self, owner: Option<&str>, variable: &str, read: &[&str]) -> Option<String> {
+        let mut dependent = HashSet::from([variable]);
+        for SetFormula { name, plan, .. } in self.formulas.iter().take_while(|own| own.name.as_deref() != owner) {
+            if plan.formula().variables().iter().any(|name| dependent.contains(name.as_str())) {
+                dependent.extend(name.as_deref());
+            }
+        }
+        let name = read.iter().find(|name| **name != variable && dependent.contains(**name))?;
+        Some(format!(
+            "{name:.80} reads the {variable:.80} outside the loop, not the loop's; make it a function (--define), or \
+             rename the loop's variable"
+        ))
+    }
+
     /// Returns warnings about the formulas and the condition of `job`.
     pub(super) fn notes(&self, job: &JobProgram) -> Vec<String> {
         let (columns, bindings) = (&job.columns, &job.spec.bindings);
@@ -334,13 +352,17 @@ impl FormulaSet {
         let tested = self.condition.iter().map(|test| (Some("--where"), &test.plan, &test.reads, &test.variables));
         let supplied = self.formulas.iter().filter_map(|formula| formula.supplied.as_deref());
         let mut notes: Vec<String> = supplied.flat_map(Supplied::notes).cloned().collect();
+        let mut loops_left = LOOPS_NOTED_MAX;
         for (name, plan, reads, variables) in named.chain(tested) {
             let read = plan.formula().variables();
             let bound: Vec<_> = bindings.iter().filter(|(name, _)| read.contains(name)).cloned().collect();
             let variables = if matches!(reads, PlanReads::Block) { columns } else { variables };
             let mut symbols = Symbols::new(variables, &bound, &SymbolPolicy::default());
             symbols.variables.extend(generated.iter().map(|(name, ty)| (name.clone(), Some(*ty))));
-            let own = plan.formula().notes(&symbols);
+            let mut own = plan.formula().notes(&symbols);
+            let loops = Vec::from_iter(plan.formula().loop_reads().into_iter().take(loops_left));
+            loops_left -= loops.len();
+            own.extend(loops.iter().filter_map(|(variable, read)| self.hidden_variable_note(name, variable, read)));
             notes.extend(
                 own.into_iter().map(|note| name.map_or_else(|| note.clone(), |name| format!("{name}: {note}"))),
             );

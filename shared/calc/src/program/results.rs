@@ -308,6 +308,22 @@ impl ResultShape {
         numeric.map(|(column, (name, _))| (column, name.as_str()))
     }
 
+    /// Returns the columns that the formula of `column` reads, directly or through other formulas.
+    pub(super) fn sources(&self, column: usize) -> Vec<usize> {
+        let reads = |column: usize| {
+            let index = column.checked_sub(self.aggregates().len());
+            index.map_or(&[][..], |index| self.formulas[index].formula().variables())
+        };
+        let (mut names, mut sources) = (Vec::from_iter(reads(column)), Vec::new());
+        for earlier in (0..column).rev() {
+            if names.contains(&&self.columns[earlier].0) {
+                sources.push(earlier);
+                names.extend(reads(earlier));
+            }
+        }
+        sources
+    }
+
     /// Appends the values of all formulas to a block of groups.
     pub(super) fn add_formulas(&self, block: &mut Block) -> Result<(), ReduceError> {
         self.formulas.iter().try_for_each(|plan| self.add_column(&mut Engine::new(plan), block))

@@ -8,9 +8,9 @@ use crate::result_list::with_complete_groups;
 use crate::row_number::reads_row_number;
 use quipu_engine::source::{Replicates, RowSource, SweepSource};
 use quipu_formula::FormulaLimits;
-use quipu_reduce::VALUES_KEPT_MAX;
+use quipu_reduce::{VALUES_KEPT_MAX, scalar_json};
 use quipu_spec::error::Code;
-use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, OnError, Reduction, SampleMethod};
+use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, OnError, Reduction, SampleMethod, Scalar};
 use std::collections::BTreeSet;
 
 /// Returns the replicates of a sample, if it has a valid number of them.
@@ -25,16 +25,32 @@ pub(super) fn axis_of(spec: &JobSpec, key: &str) -> Option<usize> {
     spec.over.iter().position(|axis| axis.name == name)
 }
 
+/// Returns the first value that an axis of several points has twice.
+fn repeated_value(axis: &Axis) -> Option<Scalar> {
+    let mut seen = BTreeSet::new();
+    match &axis.values {
+        AxisValues::List(all) => all.iter().find(|value| !seen.insert(format!("{value:?}"))).cloned(),
+        AxisValues::Linspace { start, stop, .. } if start == stop => Some(start.clone()),
+        _ => None,
+    }
+}
+
+/// Says how to give each point of a pooled axis its own group.
+fn pooling_remedy(axis: &Axis) -> String {
+    match repeated_value(axis) {
+        Some(value) => format!("list the value {:.80} only once", scalar_json(value).to_string()),
+        None => format!("give each point a group of its own (--by {})", axis.name),
+    }
+}
+
 /// Returns the axes along which a group can have the same draws more than once, with their numbers of points.
 pub(super) fn pooled_axes(spec: &JobSpec) -> impl Iterator<Item = (&Axis, u64)> {
     let keys = BTreeSet::from_iter(spec.by.iter().filter_map(|key| axis_of(spec, key)));
-    let has_duplicates = |axis: &Axis| match &axis.values {
-        AxisValues::List(all) => BTreeSet::from_iter(all.iter().map(|value| format!("{value:?}"))).len() < all.len(),
-        AxisValues::Linspace { start, stop, .. } => start == stop,
-        _ => false,
-    };
-    let pooled =
-        spec.over.iter().enumerate().filter(move |(index, axis)| !keys.contains(index) || has_duplicates(axis));
+    let pooled = spec
+        .over
+        .iter()
+        .enumerate()
+        .filter(move |(index, axis)| !keys.contains(index) || repeated_value(axis).is_some());
     let points = |axis| SweepSource::new(std::slice::from_ref(axis)).map_or(1, |grid| grid.rows());
     pooled.map(move |(_, axis)| (axis, points(axis))).filter(|(_, points)| *points > 1)
 }
@@ -55,7 +71,10 @@ pub(super) fn check_uncertainty(spec: &JobSpec, limits: &FormulaLimits) -> Resul
 fn problem_of(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
     let JobKind::Sample { rows, method, .. } = spec.kind else { return Some("applies only to a sample".into()) };
     let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|own| &own.reduction));
-    if !spec.reduces() {
+    // Replicates change the rows of these methods, so such rows can be listed.
+    let own = &spec.uncertainty;
+    let lists_replicates = method != SampleMethod::Random && !own.errors && own.until.is_none();
+    if !spec.reduces() && !lists_replicates {
         return Some("needs results, such as --reduce mean".into());
     }
     if let Some(call) = unbound_call(spec, limits).as_deref().or(bound_total(spec)) {
@@ -64,10 +83,10 @@ fn problem_of(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
     let Some(count) = spec.uncertainty.replicate_count() else {
         return if method != SampleMethod::Random {
             Some("needs independent rows, which latin and sobol do not give; add --replicates 16".into())
-        } else if let Some((Axis { name, .. }, _)) = pooled_axes(spec).next() {
+        } else if let Some((axis, _)) = pooled_axes(spec).next() {
+            let (name, remedy) = (&axis.name, pooling_remedy(axis));
             Some(format!(
-                "needs independent rows, but the points of {name} have the same draws; give each point a group of its \
-                 own (--by {name}), or add --replicates 16"
+                "needs independent rows, but the points of {name} have the same draws; {remedy}, or add --replicates 16"
             ))
         } else {
             let may_estimate = spec.sink.is_some() && rows > VALUES_KEPT_MAX as u64;
@@ -78,7 +97,7 @@ fn problem_of(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
     if replicates_of(spec).is_none() {
         let max = Replicates::COUNT_MAX;
         Some(format!("can't divide {rows} draws into {count} replicates; it takes 2 to {max}, each with a draw"))
-    } else if spec.sink.is_some() {
+    } else if spec.sink.is_some() && spec.reduces() {
         Some("needs all replicates in one place; leave out --direct".into())
     } else if spec.uncertainty.sensitivity {
         sensitivity_problem(spec)
@@ -100,7 +119,7 @@ fn sensitivity_problem(spec: &JobSpec) -> Option<String> {
     } else if let Some(key) = spec.by.iter().find(|key| axis_of(spec, key).is_none()) {
         Some(format!("groups only by axes (--over), and {key:.80} is not one"))
     } else {
-        let (Axis { name, .. }, _) = pooled_axes(spec).next()?;
-        Some(format!("gives indices for each point of {name}; give each point a group of its own (--by {name})"))
+        let (axis, _) = pooled_axes(spec).next()?;
+        Some(format!("gives indices for each point of {}; {}", axis.name, pooling_remedy(axis)))
     }
 }

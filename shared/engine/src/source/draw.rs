@@ -5,7 +5,7 @@ use super::named::{NamedParameterError, NamedParameters, positional_names};
 use super::parameters::{DrawNumber, check, check_signature, usage, with_parameters};
 use super::sample::Sampler;
 use super::text::{check_name, list, split, split_name};
-use quipu_formula::{Formula, FormulaLimits, call_sites, parse_literal};
+use quipu_formula::{Formula, FormulaLimits, call_sites, name_tokens, parse_literal};
 use quipu_kernel::syntax::{is_identifier, split_with_blanks, unquoted};
 use quipu_spec::job::{ColumnType, DependentDistribution, Distribution, Draw, DrawFamily, Scalar};
 
@@ -58,6 +58,9 @@ fn split_transform<'t>(variable: &str, text: &'t str) -> Result<(&'t str, Option
         return Err("a draw has one distribution; give each a variable of its own".into());
     }
     let formula = format!("{} {variable} {}", text[..outer.start].trim_end(), text[outer.end..].trim_start());
+    if name_tokens(&formula).iter().filter(|name| *name == variable).count() > 1 {
+        return Err(format!("{variable} can't be part of its own formula; give the draw another name"));
+    }
     Ok((&text[outer], Some(formula.trim().to_owned())))
 }
 

@@ -113,6 +113,12 @@ impl BookReader<'_> {
         } else if model.has_errors() && book.groups.is_empty() && !model.sensitivity {
             problems.push((model.at.clone(), "errors, replicates and until need [reduce], a group or sensitivity"));
         }
+        if let Some(until) = &model.until
+            && book.groups.len() + usize::from(model.sensitivity) > 1
+        {
+            let message = "until chooses the number of draws for one result: [reduce], one group or sensitivity";
+            problems.push((until.at.clone(), message));
+        }
         problems.into_iter().for_each(|(at, message)| self.refuse(&at, message.into()));
     }
 }
