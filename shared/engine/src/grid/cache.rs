@@ -5,7 +5,7 @@ use super::projection::Projection;
 use multiversion::multiversion;
 use std::ops::Range;
 
-/// Copies are filled in steps of this many rows, and have room for one step too many.
+/// Copies are filled in steps of this many rows, and have space for one step too many.
 const FILL_ROWS: usize = 16;
 
 /// Computes all terms for rows of the subgrid. Returns `None` if one of those rows fails.

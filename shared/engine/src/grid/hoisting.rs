@@ -33,7 +33,7 @@ pub(super) struct TermGroup {
 }
 
 impl TermGroup {
-    /// Plans a group with the largest useful cache that leaves room for other terms in `bytes`.
+    /// Plans a group with the largest useful cache that leaves space for other terms in `bytes`.
     fn new(lens: &[u64], axes: AxisSet, bytes: u64) -> Self {
         let projection = Projection::new(lens, axes);
         let mut sizes = projection.cache_sizes().into_iter();

@@ -85,7 +85,7 @@ impl Allocator {
         register
     }
 
-    /// Makes room for `value`, and returns its register.
+    /// Frees a register for `value`, and returns it.
     fn assign(&mut self, value: usize) -> u8 {
         let next_use = |index: &usize| self.held[*index].map_or(NEVER, |held| self.next_use[held]);
         let index = (0..REGISTERS.len()).max_by_key(next_use).unwrap_or(0);
