@@ -17,7 +17,7 @@ const HISTOGRAMS_MAX: usize = 6;
 async fn run_ahead(session: &Session, spec: JobSpec, no_wait: bool) -> Result<Vec<u8>, Failure> {
     let QueueOptions { namespace, priority, cache, .. } = spec.queue.clone();
     let queue = QueueOptions { namespace, priority, cache, ..QueueOptions::default() };
-    Ok(totals::run(session, JobSpec { name: Some("chart".into()), queue, ..spec }, no_wait).await?.1)
+    Ok(totals::collect(session, JobSpec { name: Some("chart".into()), queue, ..spec }, no_wait).await?.1)
 }
 
 /// If `spec` lists the rows of a plain sample, makes it compute a histogram of each numeric formula instead.

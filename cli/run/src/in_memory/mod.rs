@@ -26,7 +26,7 @@ use input::FailedRows;
 use quipu_calc::estimates::{apply_quantile_default, estimate_warnings};
 use quipu_calc::program::{JobProgram, lost_metadata};
 use quipu_calc::table::columnar::MemoryTable;
-use quipu_calc::totals::TotalsPass;
+use quipu_calc::totals::{TotalsPass, omitted_rows_warning};
 use quipu_dataset::encode::{ClientSpace, LimitReached, SortLimit};
 use quipu_node::config::Config;
 use quipu_plan::{PreparedJob, check_variables, column_warnings, take_row_window};
@@ -80,7 +80,9 @@ pub fn attempt(
     let run = PlainRun { ui, config, host, runner: ShardRunner::new(table, &spec, config, host, threads)? };
     let (limits, mut key) = (&config.limits.formula, key);
     while let Some(pass) = TotalsPass::next(&spec, limits).ok()? {
-        pass.bind(&mut spec, &run.reduce(&pass.job, &mut None)?.0, limits).ok()?;
+        let (output, _) = run.reduce(&pass.job, &mut None)?;
+        run.warn(omitted_rows_warning(&pass.job, &output).as_slice())?;
+        pass.bind(&mut spec, &output, limits).ok()?;
         key = None;
     }
     run.run(run.plan(spec, query.limit)?, key)

@@ -16,7 +16,7 @@ use crate::jobs::opening::JobOpener;
 use crate::jobs::submission::{JobOrigin, new_job, to_json};
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_calc::estimates::estimate_warnings;
-use quipu_calc::totals::{TotalsPass, unbound_total, unmet_warning, with_placeholders};
+use quipu_calc::totals::{TotalsPass, omitted_rows_warning, unbound_total, unmet_warning, with_placeholders};
 use quipu_master_store::command::{Command, CommandOutcome, NewJob, PlanStep};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{JobRecord, ResultHead};
@@ -146,11 +146,13 @@ impl JobOpener {
             return Err(error.into());
         }
         let Some(pass) = TotalsPass::next(spec, limits)? else { return Ok(()) };
-        match self.store.result(totals).map_err(store_error)? {
-            Some(ResultHead::Document(output)) => pass.bind(spec, &output, limits)?,
+        let output = match self.store.result(totals).map_err(store_error)? {
+            Some(ResultHead::Document(output)) => output,
             Some(_) => return Err(ServiceError::new(Code::TooManyVariables, "the totals of the job are too large")),
             None => return Ok(()),
-        }
+        };
+        pass.bind(spec, &output, limits)?;
+        add_warnings(spec, Vec::from_iter(omitted_rows_warning(&pass.job, &output)))?;
         add_warnings(spec, Vec::from_iter(unmet_warning(spec)))?;
         add_warnings(spec, estimate_warnings(&record.estimates.unwrap_or_default()))
     }

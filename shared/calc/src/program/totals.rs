@@ -22,7 +22,9 @@ use quipu_formula::{FormulaLimits, call_sites, function_named};
 use quipu_reduce::{result_type, split_list};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{Aggregate, ColumnType, JobSpec, QuantileMethod, Reduction, Scalar, StopStage};
+use quipu_spec::job::{
+    Aggregate, ColumnType, JobSpec, OnError, QuantileMethod, Reduction, Scalar, StopStage, WARNINGS_MAX,
+};
 use quipu_spec::stage::WINDOW_LEVELS_MAX;
 
 /// Binds window functions in dependency order, by adding lookups for their values to `spec`. Stops when an unbound
@@ -91,7 +93,8 @@ impl TotalsPass {
         }))
     }
 
-    /// Binds the totals in `spec` to the values in the `output` of [`Self::job`].
+    /// Binds the totals in `spec` to the values in the `output` of [`Self::job`], and adds any
+    /// [`omitted_rows_warning`] to its warnings.
     ///
     /// # Errors
     /// `output` is not the output of this pass.
@@ -101,6 +104,10 @@ impl TotalsPass {
         if self.condition().is_some() {
             record_trial(spec, &self.job, document["result"][MET] == true);
             return Ok(());
+        }
+        if let Some(warning) = omitted_rows_warning(&self.job, output) {
+            spec.warnings.truncate(WARNINGS_MAX - 1);
+            spec.warnings.push(warning);
         }
         self.bind_document(spec, &document, limits)
     }
@@ -124,6 +131,20 @@ impl TotalsPass {
         }
         Ok(())
     }
+}
+
+/// Returns a warning if the `output` of the `job` of a [`TotalsPass`] counts failed rows. The job that reads the totals
+/// does not evaluate their arguments, so it cannot report these rows.
+pub fn omitted_rows_warning(job: &JobSpec, output: &[u8]) -> Option<String> {
+    // The final job of a stopping rule repeats the draws of its trials, and reports their failures.
+    if job.on_error == OnError::Fail || job.uncertainty.condition_in(StopStage::Trial).is_some() {
+        return None;
+    }
+    let document: serde_json::Value = serde_json::from_slice(output).ok()?;
+    let failed = document["failed"].as_u64().filter(|&failed| failed > 0)?;
+    let names: Vec<&str> = job.aggregates.iter().filter_map(|total| total.name.as_deref()).collect();
+    let rows = if failed == 1 { "row" } else { "rows" };
+    Some(format!("{failed} {rows} with an error did not count in {:.200}", names.join(" or ")))
 }
 
 /// Returns the type of a total, given the `result` type of its reduction. The two differ only for the sum of a string
