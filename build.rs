@@ -1,4 +1,5 @@
-//! Sets `BINARY_VERSION`, the text of `quipu --version`: the version and, where it is known, the commit.
+//! Sets `BINARY_VERSION`, the text of `quipu --version`: the version and, where it is known, the commit. Also
+//! chooses the linker options of an optimised binary.
 //!
 //! Only this package reads the commit, so that a new one rebuilds no other crate. The variable has no prefix `QUIPU_`,
 //! because `cargo run` also passes it to the program, which reads such variables as configuration.
@@ -11,6 +12,10 @@ use std::{env, fs};
 const COMMIT_FILE: &str = ".git-commit";
 /// The number of hexadecimal digits that name a commit.
 const COMMIT_DIGITS: usize = 8;
+/// Makes the linker merge identical functions and read-only data. Each crate has its own copies of vtables and panic
+/// locations, and relocating them causes most page faults of a short command. Two immutable statics with equal contents
+/// may then share an address, so no code may use such an address as an identity.
+const MERGE_IDENTICAL: &str = "-Wl,--icf=all,--ignore-data-address-equality";
 
 fn main() {
     let root = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").expect("set by cargo"));
@@ -20,6 +25,21 @@ fn main() {
     }
     let suffix = commit(&root).map(|commit| format!(" ({commit})")).unwrap_or_default();
     println!("cargo::rustc-env=BINARY_VERSION={}{suffix}", env!("CARGO_PKG_VERSION"));
+    if env::var("PROFILE").is_ok_and(|profile| profile == "release") && links_with(MERGE_IDENTICAL) {
+        println!("cargo::rustc-link-arg-bins={MERGE_IDENTICAL}");
+    }
+}
+
+/// Returns whether the target's linker accepts `argument`, by linking an empty program.
+fn links_with(argument: &str) -> bool {
+    let variable = |name| env::var(name).unwrap_or_default();
+    let source = Path::new(&variable("OUT_DIR")).join("probe.rs");
+    let mut rustc = Command::new(variable("RUSTC"));
+    rustc.arg(&source).args(["--out-dir", &variable("OUT_DIR"), "--target", &variable("TARGET")]);
+    rustc.args(variable("CARGO_ENCODED_RUSTFLAGS").split_terminator('\x1f'));
+    rustc.args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
+    rustc.arg(format!("-Clink-arg={argument}"));
+    fs::write(&source, "fn main() {}").and_then(|()| rustc.output()).is_ok_and(|output| output.status.success())
 }
 
 /// Returns the abbreviated commit of the source tree at `root`, if it is known.
