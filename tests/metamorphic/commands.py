@@ -18,6 +18,10 @@ FORMULAS += [
     "if(any(bound, (2, 5), bound == {qty}), {price}, float(sum(map(part, (1, 2), part * {qty}))))",
     "cell::finite(cell::key(cell::number({price})) / cell::divisor(abs(cell::value({qty})) + 1))",
     "if(cell::matched(LEN(cell::text({qty})) < 30), 0.5 * len(cell::list(1, 2, {price})), 0.0)",
+    "{price} + sum(map(index, indexes((4, 5, 6)), index * {qty}))",
+    # A leading `=` also applies to the `TERMS` that follow.
+    '=IF(AND({qty}>1,{g}<>"A"),{price}/2,{qty}*15%)',
+    "=IFERROR({price}/{qty},0.5)+ROUND(MAX({price},{qty}/4),1)",
 ]
 # These read other rows, so a condition changes their values.
 ACROSS_ROWS = [
@@ -38,7 +42,7 @@ TERMS = {
     "--on-error": "12 % {qty}",
 }
 MIXED_COLUMN = "if({qty} > 5, 1, 2.5)"
-COLUMNS = ["{qty} > 3", 'if({qty} > 5, "many", "few")', MIXED_COLUMN, '{g} + "!"', "-{qty}"]
+COLUMNS = ["{qty} > 3", 'if({qty} > 5, "many", "few")', MIXED_COLUMN, '{g} + "!"', "-{qty}", '={g}&"-"&{qty}/2']
 TABLE_COLUMNS = ["{day} + {qty}", "{amount} * 2", "if({paid}, {amount}, -{amount})", "{at}", "is_null({weight})"]
 TABLE_COLUMNS += [
     "eomonth({day}, {qty})", "from_unix_time(unix_time({at}) + 1)", "ceiling({amount}, 0.25) - rounddown({amount}, 1)",
@@ -51,6 +55,7 @@ TAIL_AGGREGATES = ["shortfall({price}, 0.8)", "interval({price}, 0.5, low)"]
 TABLE_AGGREGATES = ["sum({amount})", "min({day})", "max({at})", "any({paid})", "distinct({code})", "last({code})"]
 CONDITIONS = ["{qty} > 3", '{g} != "a"', "{price} < 60 && {paid}", '{day} >= "2024-06-01"', "{id} % 3 != 1"]
 CONDITIONS += ["{qty} not between 2 and 4", "{g} in ('a', 'b') or {price} is null", "1 < {qty} <= 6"]
+CONDITIONS += ['=OR({g}="A",{qty}<3)']
 # Each with the aggregate that it reads.
 HAVING = {"n > 1": "count(*)", "count({price}) > 2": "count({price})", "max({qty}) > 1": "max({qty})"}
 NEW_NAME = "new, name=1"

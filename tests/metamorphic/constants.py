@@ -19,6 +19,7 @@ NUMBER_FORMULAS = [
     "n / K", "K / n", "n % K", "n * K", "x ^ K", "K ^ n", "n + K > x", "if(n > 1, K, x)", "max(n, K)", "round(x, K)",
     "floor_div(n, K)", "mod(x, K)", "m * K", "m + K", "m > K", "round(m * (1 - K), 2)", "left(s, K)", "str(K) + s",
     "coalesce(nullif(n, 2), K)", "contains((1, 3), K)", "lookup(n, (1, K), 0)", "sqrt(K) + x", "int(K) + n",
+    "=n/K", "=IF(K,n*K,x)", "=s&K", "sum(map(i, indexes((n, K)), i * K))",
 ]  # fmt: skip
 TEXT_FORMULAS = ["s + K", "s == K", "s < K", "n == K", "float(K) + x", "len(K) / n", 'date("2024-02-01") > K', "n + K"]
 

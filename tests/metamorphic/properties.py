@@ -148,10 +148,12 @@ def where(trial: Trial, job: Job) -> None:
     if "--where" not in job or not has_rows(job) or reads_other_rows(job):
         return
     job = job.without("--limit")
-    negated = job.given("--where", f"!coalesce({chosen(job, '--where')}, false)")
+    condition = chosen(job, "--where")
+    prefix, holds = "=" * condition.startswith("="), f"coalesce({condition.removeprefix('=')}, false)"
+    negated = job.given("--where", f"{prefix}!{holds}")
     parts = Counter(cells(trial.rows(job))) + Counter(cells(trial.rows(negated)))
     # `skip` drops a row with an unreadable cell only if the job reads it, so all three jobs must read the same columns.
-    always = f"coalesce({chosen(job, '--where')}, false) || true"
+    always = f"{prefix}{holds} || true"
     whole = job.given("--where", always) if skips(job) else job.without("--where")
     require(parts == Counter(cells(trial.rows(whole))), "the two subsets are not all rows")
 

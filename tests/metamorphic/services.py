@@ -18,13 +18,13 @@ VALUES: dict[str, tuple[list[object], list[object]]] = {
     "list(int)": ([[], [1, 7], [None, 2], None], [5, ["a"]]),
 }
 FORMULAS = {
-    "int": ["v + v", "100 / v", "coalesce(v, 1) * 2"],
+    "int": ["v + v", "100 / v", "coalesce(v, 1) * 2", "=(v+1)/2"],
     "float": ["v / 2", "round(v, 1)"],
     "decimal": ["v * 3", "round(v * (1 - 0.07), 2)"],
     "date": ['v > "2024-06-01"', "v + 1"],
-    "string": ["v + v", "len(v)"],
+    "string": ["v + v", "len(v)", '=v&"!"'],
     "boolean": ["!v", "if(v, 1, 2)"],
-    "list(int)": ["sum(v)", "v[1]", "any(v > 5)", "all(x, v, x > 1)"],
+    "list(int)": ["sum(v)", "v[1]", "any(v > 5)", "all(x, v, x > 1)", "any(i, indexes(v), v[i] > i)"],
 }
 # Over the ints `a` and `b`. Each has a warning.
 SURPRISING = [
