@@ -1,6 +1,6 @@
 //! Evaluates a frequently used formula on the row program and the column engine.
 //!
-//! Both give only values. They leave a row that fails, or that may take long, to the tree-walking evaluator.
+//! Neither reports errors. They leave a row that fails, or that may take long, to the tree-walking evaluator.
 
 use super::scope::{CheckedType, Variable};
 use quipu_calc::engine::{Engine, Plan, RowProgram, RowRegisters};
@@ -12,21 +12,21 @@ use quipu_spec::job::{ColumnType, OnError, Scalar};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The maximum length of a string, the fuel of a call, and the number of calls. Together they keep a row within some
+/// The limits on a string's length, a call's fuel and the number of calls. Together they limit a row to a few
 /// microseconds.
 const TEXT_BYTES_MAX: usize = 256;
 const CALL_FUEL_MAX: u64 = 2_048;
 const CALLS_MAX: u64 = 8;
-/// The most fuel that the tree-walking evaluator charges for copies of a token with such a string.
+/// The maximum fuel that the tree-walking evaluator charges per token for copying a string of [`TEXT_BYTES_MAX`].
 const TOKEN_FUEL: usize = 4 * TEXT_BYTES_MAX;
-/// The approximate memory of a plan and a row program: a fixed part, a part for each instruction, and a part for each
-/// byte of their strings, which they hold several times and as patterns.
+/// The memory of a plan and its row program is estimated from a fixed size, a size per instruction, and a factor per
+/// byte of their strings. Strings are stored several times, and also as compiled patterns.
 const PLAN_BYTES: usize = 4 << 10;
 const INSTRUCTION_BYTES: usize = 384;
 const TEXT_FACTOR: usize = 24;
 /// The nanoseconds that it takes to move a value into a block or out of it.
 const COPY_NS: f64 = 2.5;
-/// The nanoseconds of dispatching an instruction of the row program, and how much slower than in a block its work is.
+/// The row program's cost model: nanoseconds to dispatch an instruction, and its slowdown against the column engine.
 const STEP_NS: f64 = 2.0;
 const ROW_FACTOR: f64 = 4.0;
 

@@ -7,7 +7,7 @@ use quipu_spec::job::SymbolPolicy;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// A formula is compiled once it has been asked for this many rows, which cost about as much as compiling it.
+/// The number of evaluated rows after which a formula is compiled. That many rows cost about as much as compiling.
 pub(super) const COMPILED_FROM_ROWS: usize = 64;
 
 pub(super) struct PreparedFormula {
@@ -21,7 +21,7 @@ pub(super) struct PreparedFormula {
     pub(super) is_bounded: bool,
     rows: AtomicUsize,
     compiled: OnceLock<Option<Box<CompiledFormula>>>,
-    /// The memory of the names of the policy's lists, which the formula keeps.
+    /// The bytes of the names of the policy's list variables. The formula keeps a copy of them.
     list_bytes: usize,
 }
 

@@ -32,13 +32,13 @@ const FUEL_NS: u64 = 5;
 const SEARCH_NS: f64 = 0.125;
 /// How long a request waits for its WebAssembly modules to compile before it yields to other requests.
 const COMPILER_TIMEOUT: Duration = Duration::from_millis(1);
-/// The maximum estimated cost between two looks at the clock, and that of a block if all its rows were to fail.
+/// The maximum estimated time between two clock readings. It also limits a block's cost if all of its rows fail.
 const BLOCK_NS_MAX: f64 = 1_000_000.0;
 /// Fewer rows than this are faster on the row program than on the column engine.
 const BLOCK_ROWS_MIN: usize = 128;
-/// The number of rows after which a run of equal types is taken to be long.
+/// The number of rows whose types are compared row by row, before the search continues column by column.
 const PROBED_ROWS: usize = 32;
-/// The maximum number of combinations of types for which a batch keeps its formula bound.
+/// The maximum number of [`Binding`]s that a batch keeps, one for each combination of types.
 const BINDINGS_MAX: usize = 16;
 
 /// A request, with its outcomes so far.
@@ -106,9 +106,9 @@ impl RequestRun {
 /// What a request may still spend on the caller's thread.
 struct InlineBudget {
     cost_ns: f64,
-    /// `None` if no formula may be parsed.
+    /// The bytes of formula text that may still be parsed; `None` if no formula may be parsed.
     parsed_bytes: Option<usize>,
-    /// The evaluations on the tree-walking evaluator, and the fuel of each.
+    /// The remaining number of evaluations on the tree-walking evaluator, and the fuel limit of each.
     walks: usize,
     fuel: u64,
 }
@@ -132,7 +132,7 @@ impl Binding<'_> {
         self.variables.iter().all(|variable| variable.is_alike(row, self.first_row))
     }
 
-    /// Returns the first of `rows` that has other types, or else their end.
+    /// Returns the first of `rows` whose types differ from this binding's, or `rows.end`.
     fn takes_until(&self, rows: Range<usize>) -> usize {
         // A search by columns is faster, but may look far beyond the end of a short run.
         let probed = rows.end.min(rows.start + PROBED_ROWS);
@@ -164,10 +164,10 @@ struct Turn<'a> {
     request: &'a EvalRequest,
     policy: PolicyKey,
     progress: &'a mut RunProgress,
-    /// `None` in the pool.
+    /// The remaining budget on the caller's thread; `None` if this turn runs in the pool.
     inline: Option<InlineBudget>,
     next: &'a dyn Fn() -> NextStep,
-    /// The estimated cost since `next` was called, which reads the clock. It is infinite if it is not known.
+    /// The estimated time since `next` last read the clock; infinite if unknown.
     unclocked_ns: f64,
 }
 
@@ -299,7 +299,7 @@ impl<'a> Turn<'a> {
         let compiled = if needs_each_row || rows.len() < BLOCK_ROWS_MIN { None } else { binding.prepared.compiled() };
         let mut block = None;
         if let Some(compiled) = compiled.filter(|compiled| compiled.runs_blocks()) {
-            // A block may cost far more than its estimate if rows fail, so the caller's thread runs at most one.
+            // Failing rows make a block far slower than estimated, so the caller's thread runs at most one block.
             (self.inline.is_none() || rows.end == self.request.evaluations()).then_some(())?;
             self.spend(compiled.block_row_ns * rows.len() as f64)?;
             self.unclocked_ns = f64::INFINITY;
@@ -416,10 +416,10 @@ impl<'a> Turn<'a> {
         let prepared = &binding.prepared;
         (self.inline.is_none() || prepared.is_bounded).then_some(())?;
         if prepared.count_rows(rows) {
-            // Compiling computes the formula's constants with all its fuel, so only the pool does it.
+            // Constant folding may use a formula's whole fuel limit, so compile only in the pool.
             self.spend(f64::INFINITY)?;
             prepared.compile(&self.engine.config.limits.formula);
-            // The entry has grown.
+            // Insert the formula again, so that the cache accounts for its compiled size.
             self.engine.caches.insert_formula(binding.key, prepared);
         }
         Some(())
@@ -456,7 +456,7 @@ impl<'a> Turn<'a> {
         let limits = &self.engine.config.limits.formula;
         let value = if let Some(budget) = &mut self.inline {
             budget.walks = budget.walks.checked_sub(1)?;
-            // `try` does not catch a lack of fuel, so any other outcome is also that of an evaluation with all its fuel.
+            // `try` cannot catch running out of fuel, so any other outcome would be the same with the full fuel limit.
             match binding.walk(row, &FormulaLimits { fuel_max: limits.fuel_max.min(budget.fuel), ..limits.clone() }) {
                 Err(error) if error.code == ErrorCode::TooMuchWork => return None,
                 value => value,

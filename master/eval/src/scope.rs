@@ -18,7 +18,7 @@ impl<'a> VariableScope<'a> {
         self.shared.len() + self.own.len() + self.columns.len()
     }
 
-    /// Returns all variables. Each comes before those that it hides.
+    /// Returns all variables. A variable comes before any that it shadows.
     pub(super) fn iter(self) -> impl Iterator<Item = Variable<'a>> {
         let columns = self.columns.iter().map(|(name, values)| Variable { name, values });
         let constants = self.own.iter().chain(self.shared);
@@ -57,7 +57,7 @@ impl<'a> Variable<'a> {
         self.values.get(row).unwrap_or_else(|| &self.values[0])
     }
 
-    /// Returns the first of `rows` whose value has another type than that of the row `other`, or else their end.
+    /// Returns the first of `rows` whose value differs in type from the value in row `other`, or `rows.end`.
     pub(super) fn alike_until(&self, rows: Range<usize>, other: usize) -> usize {
         let Some(values) = self.values.get(rows.clone()) else { return rows.end };
         let found = match self.at(other) {

@@ -278,7 +278,7 @@ impl TableIndex {
             return Ok(());
         }
         let mut indexer = RecordIndexer::new(&self.schema)?;
-        // Clearing a full buffer would take a tenth of the time of a small job.
+        // Start small: zeroing a full-size buffer would take a tenth of a small job's time.
         let mut buffer = vec![0; READ_BYTES / 32];
         let mut known = 0;
         while !self.stopped.load(Ordering::Relaxed) {

@@ -32,7 +32,7 @@ struct LogView {
     leader: Option<MemberId>,
     /// Whether this master leads, and a quorum has answered it recently.
     has_lease: bool,
-    /// Whether this master is a voter. Otherwise it may not learn of a new leader.
+    /// Whether this master is a voter. A non-voter might not learn of a new leader.
     votes: bool,
 }
 

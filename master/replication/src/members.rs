@@ -288,7 +288,7 @@ impl Members {
         self.repair.replicas.network.member(&self.log, member, call)
     }
 
-    /// Removes a master from the log, whether or not it is running. The others no longer use its data directory.
+    /// Removes a master from the log, whether or not it is running. It cannot rejoin with the same data directory.
     pub async fn remove(&self, name: &str) -> Result<(), ChangeError> {
         let _one = self.changing.lock().await;
         let masters = self.list();

@@ -85,7 +85,7 @@ impl Recorded {
         self.reducers.as_ref().map_or(0, JobReducers::pass)
     }
 
-    /// Takes over the partials of a first pass that the store does not have, or the further pass that they have led to.
+    /// Takes over the state in `earlier` that is not in the store: the first pass's partials, or the pass after it.
     pub fn take_unstored(&mut self, earlier: &mut Self) {
         match (earlier.reducers.take(), earlier.start.take()) {
             (Some(reducers), Some(start)) => self.begin_pass(reducers, start),

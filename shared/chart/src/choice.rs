@@ -161,7 +161,7 @@ fn convergence_charts(documents: &[Value], keys: &ChartKeys) -> Vec<Chart> {
     estimates.into_iter().filter_map(chart).chain(result_bars(&others)).collect()
 }
 
-/// Attaches the columns of error bars to the columns of their results, and splits those of `interval`.
+/// Attaches each result's error-bar columns to that result, and splits each `interval` result into its two ends.
 fn with_intervals(mut columns: Vec<TextColumn>, keys: &ChartKeys) -> Vec<TextColumn> {
     let mut attached = Vec::new();
     for index in 0..columns.len() {
@@ -234,7 +234,8 @@ impl TextColumn {
         Self { name: name.to_owned(), cells: Vec::new(), intervals: Vec::new(), is_logarithmic: false }
     }
 
-    /// Returns a column for each end if the cells are results of `interval`, and otherwise this column.
+    /// If the cells are results of `interval`, returns a column of lower and one of upper ends. Otherwise returns
+    /// `self`.
     fn split_ends(self) -> Vec<Self> {
         let end = |key: &str| {
             let cell = |text: &String| match text.as_str() {

@@ -57,7 +57,7 @@ impl<'a> Findings<'a> {
         }
         let faults = self.faults;
         self.check_each_argument(&call, &given);
-        // The check of names reports a wrong number of written arguments, and a malformed loop.
+        // Name checking already reports a wrong argument count and a malformed loop.
         let is_well_formed = written_arguments(list).is_none_or(|count| arity.takes(count));
         if self.faults == faults && is_well_formed && !info.is_some_and(FunctionInfo::is_loop) {
             self.check_signature(&call, &given);
@@ -89,7 +89,7 @@ impl<'a> Findings<'a> {
     }
 
     fn check_signature(&mut self, call: &Call<'_>, given: &[InferredType]) {
-        // A function is not called with a null, except as the default of a table.
+        // A null argument skips the call, so no type error can occur. The default of an inline table is an exception.
         let is_default =
             |index| call.info.is_some_and(|info| TableRole::new(info, index, given.len()) == TableRole::Default);
         if given.iter().enumerate().any(|(index, argument)| argument.shape.types == TypeSet::NONE && !is_default(index))
@@ -131,7 +131,7 @@ impl<'a> Findings<'a> {
                      use a job such as map"
                 ));
             }
-            // These compare keys by order, which fails for incomparable types, or have no keys.
+            // No warning is needed: `step` and `interpolate` fail for incomparable keys, and `element` has no keys.
             (Lowering::Step | Lowering::Interpolate | Lowering::Element, _) => {}
             (_, [_, _, ..]) if info.takes_null_entries => self.note_never_equal(call, info, given),
             _ => {}
@@ -140,7 +140,7 @@ impl<'a> Findings<'a> {
 
     /// Warns if the value that a function searches for can never equal a key.
     fn note_never_equal(&mut self, call: &Call<'_>, info: &FunctionInfo, given: &[InferredType]) {
-        // The first list is for the first argument, and the second for the others.
+        // Collect the types of the first argument, and separately those of all other arguments.
         let mut compared = [Vec::new(), Vec::new()];
         for (index, InferredType { shape, .. }) in given.iter().enumerate() {
             let compared = &mut compared[usize::from(index > 0)];
@@ -196,7 +196,7 @@ impl<'a> Findings<'a> {
                 }
                 (elements, _) => elements.one().into(),
             },
-            // `map` may leave no elements, whose sum is the int 0.
+            // A filtering `map` may give an empty list, whose sum is the int 0.
             (Lowering::Sum, [list])
                 if list.shape.types == TypeSet::TUPLE
                     && self.formula.functions().iter().any(|name| name == LoopKind::Map.name()) =>
@@ -243,7 +243,7 @@ impl Call<'_> {
             return if self.arity == Arguments::Any { None } else { self.list_failure(given, is_wrong) };
         };
         let lowering = self.info.map(|info| info.lowering);
-        // These need their arguments written out.
+        // These special forms do not accept a tuple as their argument list.
         if matches!(lowering, Some(Lowering::Special(SpecialForm::Coalesce | SpecialForm::NullIf | SpecialForm::Try))) {
             return Some(self.count_failure(1));
         }
@@ -251,13 +251,13 @@ impl Call<'_> {
             return self.list_failure(given, is_wrong);
         }
         match &only.elements {
-            // A tuple with a null is null.
+            // A tuple that contains a null is itself null, so the function is not called.
             ElementTypes::Each(each) if each.contains(&TypeSet::NONE) => None,
             ElementTypes::Each(each) => {
                 self.list_failure(&Vec::from_iter(each.iter().map(|&own| own.into())), is_wrong)
             }
             ElementTypes::All(types) if self.info.is_some() => {
-                // If the shortest list of each form fails, so does every list.
+                // If every overload fails with its minimum number of arguments, a list of any length fails.
                 let failure = |form: &CallForm| self.list_failure(&vec![(*types).into(); form.required()], is_wrong);
                 self.forms().iter().map(failure).collect::<Option<Vec<_>>>()?.into_iter().next()
             }
@@ -267,7 +267,7 @@ impl Call<'_> {
         }
     }
 
-    /// Returns whether a tuple of unknown length stands where the length matters.
+    /// Returns whether an argument is a tuple of unknown length, and the call's validity depends on that length.
     fn depends_on_length(&self, given: &[ValueShape]) -> bool {
         let is_list = |own: &ValueShape| own.types == TypeSet::TUPLE && !matches!(own.elements, ElementTypes::Each(_));
         match (given, self.info) {

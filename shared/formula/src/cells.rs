@@ -24,7 +24,7 @@ pub(super) const MODULE: &str = "cell::";
 const DAY_ZERO: i64 = -25_569;
 /// The digits that a spreadsheet keeps after the first one.
 pub const LATER_DIGITS: f64 = 14.0;
-/// The magnitudes whose 15th digit is at one of the decimal places that a float can be rounded to.
+/// The range of magnitudes that are rounded. Outside it, the 15th digit is beyond the supported decimal places.
 pub const ROUNDED_SIZES: Range<f64> = 1e-8..1e15;
 
 /// Returns the value of a blank cell in a column of this type.
@@ -54,8 +54,8 @@ impl Formula {
         self.functions().iter().any(|name| name.starts_with(MODULE))
     }
 
-    /// Returns the variable that `node` reads, if its nulls are blank cells. Those of a local variable, a total or a
-    /// window function are not.
+    /// Returns the variable that `node` reads, if its nulls are blank cells. The nulls of a local variable, a total or
+    /// a window function stay null.
     pub fn cell_variable<'t>(&self, node: &'t Node) -> Option<&'t str> {
         let operator = unwrapped(node).operator();
         let Operator::VariableIdentifierRead { identifier: name } = operator else { return None };
@@ -80,7 +80,7 @@ pub(super) fn convert(info: &FunctionInfo, value: &Value, meter: &Meter) -> Outc
         (CellUse::Match, _) => Err(calls::wrong_type(info, "a boolean", value)),
         (_, Value::Tuple(_)) => Err(calls::wrong_type(info, "a single value", value)),
         (CellUse::Text, Value::Boolean(own)) => Ok(Value::String(if *own { "TRUE" } else { "FALSE" }.into())),
-        // The sum drops the sign of a zero.
+        // Adding 0 turns -0 into 0.
         (CellUse::Text, Value::Float(x)) => calls::string_from(info, &Value::Float(significant(*x) + 0.0), meter),
         (CellUse::Text, _) => calls::string_from(info, value, meter),
         (CellUse::Number | CellUse::Divisor, Value::Boolean(own)) => convert(info, &Value::Int((*own).into()), meter),

@@ -38,8 +38,8 @@ pub struct Symbols {
     pub constants: Vec<(String, Scalar)>,
     /// Whether the bounds of loops are left for each evaluation to check, because its constants are not known yet.
     pub defers_bounds: bool,
-    /// Whether a call that fails for its types is an error even in a branch that no row may take. Otherwise it is a
-    /// warning there, so that the other rows can be evaluated.
+    /// Whether a call with wrong argument types is an error even in a branch that might never be taken. Otherwise it is
+    /// a warning there, so that the other rows can be evaluated.
     pub checks_every_branch: bool,
     /// Whether the formula may be meant for a job, where `max(x)` is a total.
     pub allows_totals: bool,

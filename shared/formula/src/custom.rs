@@ -74,7 +74,7 @@ pub enum CustomFunctionError {
     BadName(String),
 }
 
-/// Rejects a name that is invalid for a user-defined function. One with the name of a loop hides that loop.
+/// Rejects a name that is invalid for a user-defined function. A loop's name is valid, and shadows that loop.
 pub(super) fn check_name(name: &str) -> Result<(), CustomFunctionError> {
     if functions::find(name).is_some_and(|info| info.name == name && !info.is_loop()) && !REDEFINABLE.contains(&name) {
         return Err(CustomFunctionError::BuiltIn(name.into()));

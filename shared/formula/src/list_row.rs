@@ -50,7 +50,7 @@ impl Row {
         Ok(Some(list))
     }
 
-    /// Pays for a step, and sets the loop's variable.
+    /// Charges the fuel of one step, and sets the loop's variable.
     fn begin_element(&mut self, part: &LoopPart, element: Value) -> Result<(), Stop> {
         at(part.token, self.meter.charge(self.bounds.step_units(part.id)))?;
         let is_null = element == Value::Empty;

@@ -22,7 +22,7 @@ pub(super) const INDEXES: &str = "tuple::indexes";
 /// The variable of `any(xs > 0)`. Source text cannot have this name.
 const IMPLICIT_INDEX: &str = "index\u{4}";
 
-/// Moves each member that follows an index to the list's name. The closing bracket takes the member's text.
+/// Rewrites `items[0].qty` to `items.qty[0]`. The closing bracket's span is extended over the member's text.
 pub(super) fn join_members(text: &str, given: Vec<FormulaToken>) -> Vec<FormulaToken> {
     let (mut tokens, mut open, mut base) = (Vec::<FormulaToken>::with_capacity(given.len()), Vec::new(), None::<usize>);
     for token in given {
@@ -166,7 +166,7 @@ impl LoopSyntax<'_> {
     }
 }
 
-/// Returns, for each token of `body` that reads `item` or one of its members, the list that has those values. Returns
+/// Maps each token of `body` that reads the loop variable `item` to a list, such as `i.qty` to `items.qty`. Returns
 /// `None` if `list` is not a variable, or no member is read.
 fn member_lists(item: &str, list: &[FormulaToken], body: &[FormulaToken]) -> Option<Vec<Option<String>>> {
     let [list] = list else { return None };

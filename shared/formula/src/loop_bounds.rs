@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 pub struct LoopBounds {
     /// The maximum number of steps, by [`LoopCall::id`].
     steps: BTreeMap<usize, u64>,
-    /// The work units of one step. A loop over a list has no bound in advance, and pays them as it runs.
+    /// The work units of one step. A loop over a list has no static bound, so it is charged step by step.
     step_units: BTreeMap<usize, u64>,
     /// The work units of all loops in one row.
     pub(super) units: u64,
@@ -47,7 +47,7 @@ impl LoopBounds {
 #[derive(Clone)]
 enum Folded {
     Constant(Value),
-    /// The value is a constant if these variables turn out to be.
+    /// The value is constant if all of these variables turn out to be constants.
     Pending(BTreeSet<String>),
     /// The value depends on the row, fails, or is not a number.
     Other,
@@ -73,7 +73,7 @@ impl Formula {
         self.loop_bounds(&|_| false, &[], u64::MAX).map(|bounds| bounds.pending).unwrap_or_default()
     }
 
-    /// Returns the bounds for these columns and constants. A constant's last value counts.
+    /// Returns the bounds for these columns and constants. If a constant is repeated, its last value wins.
     pub fn loop_bounds(
         &self,
         is_column: &dyn Fn(&str) -> bool,

@@ -79,7 +79,7 @@ impl LoopSyntax<'_> {
             return Ok(None);
         }
         let mut tokens = indexes_as_calls(text, given)?;
-        // Inner loops go first, so that they take the names that they share with outer loops.
+        // Rewrite inner loops first, so that their variables shadow those of outer loops.
         for at in (0..tokens.len()).rev() {
             if let Some(kind) = self.kind(&tokens[at])
                 && (!kind.is_over_list() || self.expand_list_call(text, kind, at, &mut tokens)?)

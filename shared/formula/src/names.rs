@@ -107,7 +107,7 @@ impl NameTable {
         self.condition.as_ref().is_some_and(|own| own == text.trim())
     }
 
-    /// Returns whether `name` refers to any column or variable. The `z[n]` of an indexed draw is an index.
+    /// Returns whether `name` refers to any column or variable. For an indexed draw, `z` does but `z[n]` does not.
     pub(super) fn knows(&self, name: &str) -> bool {
         let is_column = self.has_columns() && self.by_folded.contains_key(&folded(name));
         let is_other = self.others.contains(name) || self.declared.contains_key(name);
@@ -157,7 +157,7 @@ impl NameTable {
 
     /// Returns whether `name` or one of its members is a list.
     pub(super) fn has_elements(&self, name: &str) -> bool {
-        // The character `/` follows `.`.
+        // `/` follows `.` in ASCII, so this range holds exactly the names that start with `name.`.
         self.is_list(name) || self.lists.range(format!("{name}.")..format!("{name}/")).next().is_some()
     }
 

@@ -42,7 +42,7 @@ pub(super) enum Part {
     Try([PartId; 2], Box<[usize]>),
     /// Calls a `cell::` function. The slot is that of its argument, if a null there is a blank cell.
     Cell(&'static FunctionInfo, PartId, Option<usize>, TokenIndex),
-    /// A `cell::list`, and whether it is the arguments of a call.
+    /// A `cell::list`, and whether it serves as the argument list of a call.
     CellList(Box<[PartId]>, bool),
     /// Calls a function. Several arguments are passed as one tuple.
     Call(Callee, PartId, TokenIndex),

@@ -18,7 +18,7 @@ use quipu_syntax::spelling::{self, FormulaReading, FunctionKind, Respelled, Voca
 #[derive(Clone, Debug, Default)]
 pub(super) struct WrittenForm {
     pub(super) respelled: Option<Respelled>,
-    /// The error that explains the formula's unknown names better than their own errors do.
+    /// The error of a failed rewrite. If the formula has unknown names, this error is reported instead of theirs.
     pub(super) doubt: Option<FormulaError>,
 }
 
@@ -55,7 +55,7 @@ impl LoopSyntax<'_> {
             FormulaReading::Standard(tokens) => (tokens, WrittenForm::default()),
             FormulaReading::Respelled(own) => (own.tokens.clone(), WrittenForm { respelled: Some(own), doubt: None }),
             FormulaReading::Doubtful(tokens, error) => {
-                // A header of several words without backticks has a better error of its own.
+                // A multi-word column header without backticks gets a more helpful error later.
                 let first = tokens.iter().find(|token| token.kind == Kind::Function && function(&token.name).is_none());
                 let column = first.and_then(|token| self.table.starting_with(&token.name));
                 let has_header =
@@ -77,7 +77,7 @@ impl Formula {
         self.given_tokens().iter().any(|token| token.kind == Kind::Semicolon)
     }
 
-    /// Returns the formula in the standard spelling, or `None` if it has no other.
+    /// Returns the formula in the standard spelling, or `None` if it is already written that way.
     pub(super) fn standard_text(&self) -> Option<String> {
         Some(self.spelling().respelled.as_ref()?.standard(self.text()).0)
     }
@@ -99,7 +99,7 @@ impl Formula {
 
     /// Returns the warnings about spellings that depend on the formula's variables.
     pub(super) fn spelling_warnings(&self, symbols: &Symbols) -> impl Iterator<Item = String> + use<> {
-        // With deferred bounds, the constants are samples.
+        // With `defers_bounds`, the constants are only example values, so their signs mean nothing.
         let is_negative = |name: &String| {
             let value = symbols.constants.iter().find(|(own, _)| own == name).map(|(_, value)| value);
             matches!(value, Some(Scalar::Int(..0) | Scalar::Float(..0.0))) && !symbols.defers_bounds

@@ -12,9 +12,9 @@ pub(super) const SOLVE_STEPS_MAX: u64 = INTERPOLATED_STEPS + 64;
 /// The state of a search for a root. Its methods have no branches on the values, so that loops over rows vectorise.
 #[derive(Clone, Copy, Debug)]
 pub struct RootSearch {
-    /// Where to evaluate the function next, or the root once the search has ended. It begins as one end.
+    /// Where to evaluate the function next, or the root once the search has ended. Initially one end of the interval.
     pub x: f64,
-    /// The newer end of the bracket. It begins as the other end.
+    /// The newer end of the bracket. Initially the end of the interval that is not `x`.
     pub a: f64,
     /// The function's value at `a`.
     pub fa: f64,

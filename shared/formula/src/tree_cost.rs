@@ -14,8 +14,9 @@ impl Formula {
         self.tree().nodes() as f64 * TREE_NODE_NS
     }
 
-    /// Returns whether all work beyond [`Self::tree_cost_ns`] consumes fuel, so that little fuel makes a row short. That
-    /// does not hold for loops, custom functions and distributions, nor for time zones, which may be read from disk.
+    /// Returns whether all work beyond [`Self::tree_cost_ns`] consumes fuel, so that a fuel limit bounds a row's time.
+    /// That does not hold for loops, custom functions and distributions, nor for time zones, which may be read from
+    /// disk.
     pub fn is_metered(&self) -> bool {
         let mut is_metered = !self.names().has_loops;
         walk(self.tree(), self.tokens(), |node, _| {

@@ -26,7 +26,7 @@ const NOTES_MAX: usize = 3;
 /// The maximum number of type errors that are reported. Locating an error scans the text before it, so this limit
 /// bounds the cost.
 const ERRORS_MAX: usize = 16;
-/// The longest tuple in a variable whose elements are tracked. Each use of the variable costs that much.
+/// The maximum length of a tuple variable whose element types are tracked. Each use takes time linear in the length.
 const ELEMENTS_MAX: usize = 64;
 
 /// The words that begin the warning about a type error that only some rows reach.
@@ -57,15 +57,15 @@ impl FormulaType {
     }
 }
 
-/// What an inferred type rests on, which decides how a conflict with it is reported.
+/// The sources of an inferred type. They decide how a type conflict is reported.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Basis {
-    /// A variable in [`Symbols::assumed`].
+    /// The type depends on a variable in [`Symbols::assumed`].
     pub(super) is_assumed: bool,
-    /// A value that may have any type. The set may then include types that never occur.
+    /// The type depends on a value of unknown type, so the set may include types that never occur.
     pub(super) is_unknown: bool,
-    /// A tuple's type or elements, or the common type of a function's arguments. A conflict is then an error only if
-    /// every row fails.
+    /// The type comes from a tuple, its elements, or the common type of a function's arguments. A conflict is then an
+    /// error only if every row fails.
     pub(super) is_indirect: bool,
 }
 
@@ -209,7 +209,7 @@ pub(super) struct Findings<'a> {
     /// The number of conditional branches that enclose the current node. An assignment inside a branch may not be
     /// executed.
     branches: usize,
-    /// The basis of the operands of the current node that have been visited.
+    /// The combined [`Basis`] of the current node's operands so far.
     pub(super) basis: Basis,
     /// Whether a failure in a branch is an error, and a possible failure a warning.
     pub(super) is_strict: bool,
@@ -274,7 +274,7 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Reports a failure as an error, or as a warning if it is in a branch that no row may take.
+    /// Reports a failure as an error, or as a warning if it is in a branch that might never be taken.
     #[cold]
     pub(super) fn refuse_where_reached(&mut self, token: Option<usize>, failure: ValueFailure) {
         if self.branches == 0 || self.is_strict {
@@ -304,8 +304,8 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Returns whether an operation that succeeds may get a warning. If its types are indirect, that must not make
-    /// `--strict` refuse a formula that a release accepts.
+    /// Returns whether an operation that succeeds may get a warning. With indirect types, a formula that earlier
+    /// releases accept gets none, because `--strict` would then refuse it.
     fn may_warn(&self) -> bool {
         let formula = self.formula;
         !self.basis.is_indirect

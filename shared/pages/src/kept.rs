@@ -33,7 +33,7 @@ struct KeptPart {
     /// The offset in the file.
     offset: u64,
     part: Decoded,
-    /// The rows that no shard has claimed yet. The entry is dropped with the last of them.
+    /// The rows that no shard has claimed yet. The entry is dropped when this count reaches 0.
     rows_left: u64,
 }
 

@@ -34,7 +34,7 @@ const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
 const SPLIT_BYTES_MIN: u32 = 128 * 1024;
 /// A column chunk of a local file is read at once if it has at most this size. Otherwise each page takes two reads.
 const SMALL_CHUNK_BYTES_MAX: u64 = 32 * 1024;
-/// Small chunks are read at once only while less than this part of the memory budget is used.
+/// Small chunks are read at once only while less than `1 / SMALL_CHUNKS_PART` of the memory budget is used.
 const SMALL_CHUNKS_PART: u64 = 16;
 /// Bytes of the repetition and definition levels of one value of a nested column.
 const LEVEL_BYTES: u64 = 4;

@@ -224,7 +224,7 @@ pub enum StorageProblem {
     Separate(String),
     /// The mount that earlier jobs wrote to is missing. Holds its mount point.
     Unmounted(String),
-    /// The mount differs from the one that earlier jobs wrote to, and only one node sees it.
+    /// Only one node sees this mount, and earlier jobs wrote to a different mount.
     Replaced,
     /// Only this worker has answered, and nothing shows that its storage is shared with other nodes.
     Unconfirmed,

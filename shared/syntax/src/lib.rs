@@ -1,6 +1,6 @@
-//! The tokens of a formula: the scanner and the grammar check, which reject unsafe text before a parser sees it, the
-//! rewrite of other spellings, and the errors that point into that text. Also the notation of types and signatures. The
-//! parse tree and the meaning of names belong in `quipu-formula`.
+//! Tokenises formulas. The scanner and the grammar check reject unsafe text before a parser sees it, and other
+//! languages' spellings are rewritten to standard tokens. This crate also defines formula errors, and the notation of
+//! types and signatures. The parse tree and the meaning of names belong in `quipu-formula`.
 
 #![warn(missing_docs, unnameable_types)]
 

@@ -2,10 +2,10 @@
 //!
 //! In the tables, braces mark the formulas, which tests evaluate. Messages have no braces.
 
-/// Spellings with their remedy.
+/// A table whose entries list some spellings and the advice for them.
 pub type Remedies = &'static [(&'static [&'static str], &'static str)];
 
-/// The remedies for signs and keywords.
+/// The remedies for operator symbols and keywords.
 pub const OPERATORS: Remedies = &[
     (&["&"], "write {a > 1 && b > 1} for conditions, {s + str(a)} for text, or {bitand(a, b)}"),
     (&["|"], "write {a > 1 || b > 1} for conditions, or {bitor(a, b)}"),
@@ -92,7 +92,7 @@ pub const FUNCTIONS: Remedies = &[
     (&["sumif", "sumifs", "countif", "countifs"], "write sum(if(CONDITION, x, 0)), in a job such as map"),
 ];
 
-/// The remedies for an unknown name that contains one of these texts.
+/// The remedies for an unknown name, keyed by a substring of that name.
 pub const NAMES: Remedies = &[
     (&["::"], "to convert, write {int(a)}, {float(a)}, or {str(a)}"),
     (&[".."], "for a range, write {a between 1 and 9}"),
@@ -112,7 +112,7 @@ pub const NAMES: Remedies = &[
     (&[".length"], "write {char_len(s)} for a string, or {len((a, b))} for a tuple"),
 ];
 
-/// The remedies for an operator that gets a string, which it takes only in other languages.
+/// The remedies for an operator that accepts a string operand only in other languages.
 pub const STRING_OPERANDS: Remedies = &[
     (&["in"], "write numbers without quotes; for part of a string, write {s contains \"b\"}"),
     (&["contains", "includes"], "for a list, write {a in (1, 7)}"),
@@ -125,7 +125,7 @@ fn find(remedies: Remedies, matches: &dyn Fn(&str) -> bool) -> Option<String> {
     Some(remedy.replace(['{', '}'], ""))
 }
 
-/// Returns the remedy for a sign or keyword.
+/// Returns the remedy for an operator symbol or keyword.
 pub fn for_operator(word: &str) -> Option<String> {
     find(OPERATORS, &|own| own.eq_ignore_ascii_case(word))
 }

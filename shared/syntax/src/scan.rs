@@ -32,7 +32,7 @@ pub fn source_with_quoted_names(text: &str, tokens: &[FormulaToken]) -> Option<S
     tokens.iter().any(|token| token.name.starts_with(QUOTED_MARK)).then(|| source(text, tokens))
 }
 
-/// Returns the text in which evalexpr finds `tokens`.
+/// Joins `tokens` into source text for evalexpr.
 pub fn source(text: &str, tokens: &[FormulaToken]) -> String {
     tokens.iter().map(|token| token.spelling(text)).collect::<Vec<_>>().join(" ")
 }
@@ -141,7 +141,7 @@ pub struct FormulaToken {
 }
 
 impl FormulaToken {
-    /// Returns the token as evalexpr must read it. The brackets of an index are parentheses and a comma.
+    /// Returns the token's text for evalexpr. The brackets of an index are spelled as parentheses and a comma.
     pub fn spelling<'a>(&'a self, text: &'a str) -> &'a str {
         match self.kind {
             Kind::Open => "(",
@@ -186,10 +186,10 @@ pub fn scan(text: &str, limits: &FormulaLimits) -> Result<Vec<FormulaToken>, For
     scan_indexes(text, limits, &|_, _| false)
 }
 
-/// Decides whether a `[` begins an index, from the name before it and the whole word, such as `z` and `z[k]`.
+/// Decides whether a `[` begins an index. For `z[k]`, the arguments are the name `z` and the whole word `z[k]`.
 pub type IsIndex<'a> = &'a dyn Fn(&str, &str) -> bool;
 
-/// Like [`scan`], but the brackets of an index are parentheses.
+/// Like [`scan`], but the brackets that `is_index` recognises as an index become parenthesis tokens.
 pub fn scan_indexes(
     text: &str,
     limits: &FormulaLimits,
@@ -215,7 +215,7 @@ pub(crate) fn leading_word(text: &str) -> &str {
 fn lexemes(text: &str, is_index: IsIndex<'_>) -> Result<Vec<Lexeme>, FormulaError> {
     let mut found: Vec<Lexeme> = Vec::new();
     let mut rest = text.char_indices().peekable();
-    // The number of open indexes, and the end of the last name that has brackets as letters.
+    // The number of unclosed index brackets, and the end of the last name that contains brackets, such as `length[m]`.
     let (mut indexes, mut name_end) = (0_usize, 0);
     while let Some((start, character)) = rest.next() {
         let end = start + character.len_utf8();

@@ -54,7 +54,7 @@ impl ParameterType {
     }
 }
 
-/// Decides whether the given types (first) are wrong where others (second) are wanted.
+/// Takes the actual and the expected types, and returns whether they conflict.
 pub type TypeTest = fn(TypeSet, TypeSet) -> bool;
 
 /// Why a parameter does not accept an argument.
@@ -63,13 +63,13 @@ pub type TypeTest = fn(TypeSet, TypeSet) -> bool;
 pub enum ArgumentFault {
     /// The argument has a wrong type.
     Type { wanted: TypeSet, given: TypeSet },
-    /// One of its elements has.
+    /// An element of the argument has a wrong type.
     Element { wanted: TypeSet, given: TypeSet },
-    /// The argument is a tuple of other than two elements.
+    /// The argument is a tuple, but does not have exactly two elements.
     NoPair,
 }
 
-/// One list of parameters with which a function can be called.
+/// One overload of a function: a list of parameters with which it can be called.
 #[derive(Clone, Debug, Default)]
 pub struct CallForm {
     parameters: Vec<ParameterType>,
@@ -117,7 +117,7 @@ impl CallForm {
     }
 }
 
-/// Returns the index of the first argument with which no form fits any longer, and its fault. Returns `None` if a form
+/// Returns the index of the first argument that rules out all remaining forms, and the reason. Returns `None` if a form
 /// accepts all arguments, or if no form takes this number of arguments.
 pub fn find_fault(forms: &[CallForm], arguments: &[ValueShape], is_wrong: TypeTest) -> Option<(usize, ArgumentFault)> {
     let mut last: Option<(usize, ArgumentFault)> = None;

@@ -125,7 +125,7 @@ impl BitOr for TypeSet {
 /// The types of a tuple's elements.
 #[derive(Clone, Debug, Default)]
 pub enum ElementTypes {
-    /// Nothing is known, or the value is no tuple.
+    /// Nothing is known, or the value is not a tuple.
     #[default]
     Unknown,
     /// Any number of elements, each with one of these types.
@@ -144,8 +144,7 @@ impl ElementTypes {
         }
     }
 
-    /// Returns the types of one element. In a tuple that mixes numbers or other types, as a record does, they depend on
-    /// the index and count as unknown.
+    /// Returns the type of an arbitrary element. If the elements have different types, the result is [`TypeSet::ANY`].
     pub fn one(&self) -> TypeSet {
         let all = TypeSet::union(self.sets().iter().copied());
         if all.members().count() == 1 { all } else { TypeSet::ANY }

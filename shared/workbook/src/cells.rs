@@ -537,7 +537,7 @@ impl<'b> CellGraph<'b> {
         self.schemas.input.is_none() || self.book.is_partial || is_unopened
     }
 
-    /// Refuses an index that is the length of its draw. A pass with no other index would take it for a plain draw.
+    /// Refuses `z[252]` as an element of the draw `z[252]`. A pass with no other index would read it as a plain draw.
     pub(crate) fn check_lengths(&mut self, text: &BookText) -> Option<()> {
         let checked = check_length_as_index(&text.text, &|name| self.indexed.contains(&name.to_owned()));
         checked.map_err(|error| self.refuse(&text.at, error.code(), error.to_string())).ok()

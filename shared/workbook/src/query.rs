@@ -43,8 +43,8 @@ fn query_lookup(name: &str, join: &LookupJoin) -> QueryLookup {
     QueryLookup { table: TableSource::new(name), keys, as_of, to, missing }
 }
 
-/// Returns `spec` with `count(*)` for each `count` without an argument. That counts rows in a workbook, but in a job it
-/// counts the values of the only computed column.
+/// Returns `spec` with `count(*)` for each `count` without an argument. A bare `count` counts rows in a workbook, but
+/// in a job it counts the values of the only computed column.
 fn counting_rows(spec: &JobSpec) -> JobSpec {
     let mut spec = with_complete_groups(spec).into_owned();
     for count in spec.aggregates.iter_mut().filter(|aggregate| aggregate.reduction == Reduction::Count) {

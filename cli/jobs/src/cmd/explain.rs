@@ -127,8 +127,8 @@ impl ExplainArgs {
             |refused: &RefusedFormula| refused.errors.iter().any(|error| error.code == Code::UnknownFunction);
         let may_call_stored = program.as_ref().map_or_else(calls_unknown, |own| own.plan().formula().is_respelled());
         if context.config().client.cluster.is_some() && may_call_stored {
-            // The cluster may store a function that is unknown here, or that hides one of another language. Fetch the
-            // cluster's functions and compile again.
+            // The cluster may store a function that is unknown here, or that shadows another language's function. Fetch
+            // the cluster's functions and compile again.
             let session = Session::open(context).await?;
             let library = session.cluster_functions(context).await?;
             add_needed(&mut symbols.definitions, &[&library], formula());

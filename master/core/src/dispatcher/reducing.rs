@@ -42,8 +42,8 @@ pub(crate) enum PassEnd {
 }
 
 /// Returns whether the completions of a job's pass are recorded without their partials. An in-memory store would hold a
-/// needless second copy of millions of groups, since the job's entry also outlives a dispatcher. It needs the partials
-/// of further passes, because they tell it that a pass has begun.
+/// needless second copy of millions of groups, since the job's entry also outlives a dispatcher. The store does need
+/// the partials of later passes, which tell it that a pass has begun.
 pub(super) fn bypasses_store(ctx: &Context, entry: &JobEntry, pass: u8) -> bool {
     !ctx.store().is_durable() && pass == 0 && matches!(entry.admitted.reducers, Some(JobReducers::Groups(_)))
 }

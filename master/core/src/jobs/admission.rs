@@ -140,7 +140,8 @@ impl Admission {
         if let Some(url) = &spec.queue.notify {
             self.webhooks.check(url)?;
         }
-        // The profile cannot be added here: it changes types and values that the client may have planned with.
+        // The end-user profile cannot be enabled here, because it changes types and values that the client may have
+        // planned with.
         if self.is_for_end_users(&spec.queue.namespace) && !spec.symbols.end_user {
             let message = format!(
                 "jobs of this namespace need the profile for end users (namespaces.{}.end_user): give --end-user, or set \

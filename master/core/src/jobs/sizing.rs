@@ -36,8 +36,8 @@ const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
 const TABLE_TIME_FACTOR: u64 = 8;
 /// Shards of a columnar table have this many times more rows if the job filters rows or selects columns.
 pub(crate) const NARROWED_ROWS_FACTOR: u64 = 16;
-/// The most rows in a shard of a columnar table that keeps a threshold for a sort's limit. The longer the shard, the
-/// fewer of its pages have a row that passes.
+/// The maximum rows per shard of a columnar table that is sorted and limited. The threshold tightens as a shard runs,
+/// so a longer shard can skip more of its pages.
 const THRESHOLD_SHARD_ROWS: u64 = 512 * BLOCK_ROWS;
 /// The row count of a shard whose output is cached, unless another limit is lower. Shards are larger if the job would
 /// otherwise have more than `CACHED_SHARDS` shards.

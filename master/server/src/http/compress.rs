@@ -66,12 +66,12 @@ impl Compressor {
         Some(AcceptedEncodings(headers.get_all(ACCEPT_ENCODING).iter().cloned().collect(), permit))
     }
 
-    /// Compresses a response if that pays, at the fastest level to leave CPU time for formulas.
+    /// Compresses a response if that is worthwhile, at the fastest level to leave CPU time for formulas.
     pub(super) fn compress(accepted: Option<AcceptedEncodings>, response: Response) -> Response {
         let (encodings, permit) = accepted.map(|AcceptedEncodings(all, permit)| (all, permit)).unzip();
         let encodings = encodings.unwrap_or_default();
         let wanted = SizeAbove::new(COMPRESSED_FROM_BYTES).and(is_text);
-        // Only a weight can make an uncompressed response unacceptable.
+        // Only a quality value, as in `identity;q=0`, can make an uncompressed response unacceptable.
         if !wanted.should_compress(&response) && !encodings.iter().any(|value| value.as_bytes().contains(&b';')) {
             return response;
         }

@@ -92,7 +92,7 @@ pub(super) async fn answer(
         None => write_results(&mut out, &done, has_many_formulas),
     }
     end_object(&mut out, &done.distinct_notes());
-    // Reuse the request's map of headers. hyper in turn reuses the response's for the next request.
+    // Reuse the request's header map for the response. hyper then reuses it for the next request.
     headers.clear();
     headers.insert(header::CONTENT_TYPE, const { HeaderValue::from_static(JSON) });
     let mut response = Response::new(out.into());

@@ -54,7 +54,7 @@ type Latencies = Family<RouteLabels, AtomicHistogram, fn() -> AtomicHistogram>;
 pub struct HttpMetrics {
     requests: Family<RequestLabels, Counter>,
     latency: Latencies,
-    /// The series of successful evaluations, which take little longer than looking their series up.
+    /// The cached series for successful evaluations. Looking them up would take almost as long as an evaluation.
     evaluations: OnceLock<(AtomicHistogram, Counter)>,
     in_flight: Gauge,
     connections: Gauge,

@@ -1,7 +1,7 @@
 //! The JSON form of a request, and the two ways to read it.
 //!
 //! Serde keeps the text of the values until the formulas and types are known, and explains errors.
-//! [`EvalRequest::from_valid_json`] parses the values where it meets them, and again only if a later member changes them.
+//! [`EvalRequest::from_valid_json`] parses the values in the first pass, and again only if a later member changes them.
 
 use super::cursor::{BodyCursor, END};
 use super::declared::split_types;

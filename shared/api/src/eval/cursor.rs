@@ -7,10 +7,11 @@ use std::borrow::Cow;
 
 /// Stands for the end of the text. UTF-8 has no such byte.
 pub(super) const END: u8 = u8::MAX;
-/// A whole number of up to 15 digits and these powers are exact floats, so their quotient is correctly rounded.
+/// The powers of ten for short numbers. Both they and integers of up to 15 digits are exact as floats, so a quotient is
+/// correctly rounded.
 const POWERS_OF_TEN: [f64; 15] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14];
 
-/// A position in JSON text. A method returns `None` if the text there is not what it reads.
+/// A cursor over JSON text. A method returns `None` if the next token is not of the kind that it expects.
 #[derive(Clone, Copy)]
 pub(super) struct BodyCursor<'j> {
     text: &'j str,
@@ -19,7 +20,7 @@ pub(super) struct BodyCursor<'j> {
 
 pub(super) enum JsonNumber<'j> {
     Int(i64),
-    /// A number of at most 15 digits, which the float keeps.
+    /// A number of at most 15 digits, all of which a float preserves.
     Float(f64),
     /// A number with more digits or an exponent, or a negative zero.
     Long(&'j str),
@@ -71,7 +72,7 @@ impl<'j> BodyCursor<'j> {
         self.skip(open).then(|| !self.skip(close))
     }
 
-    /// Reads the sign after an item, and returns whether another item follows.
+    /// Reads the comma or closing bracket after an item, and returns whether another item follows.
     #[inline]
     pub(super) fn has_more(&mut self, close: u8) -> Option<bool> {
         if self.skip(b',') { Some(true) } else { self.take(close).then_some(false) }
@@ -159,7 +160,8 @@ impl<'j> BodyCursor<'j> {
     }
 }
 
-/// Converts a [`JsonNumber::Long`], unless it is out of range. As in a formula, one too large for an int is a float.
+/// Converts a [`JsonNumber::Long`], unless it is out of range. As in a formula, an integer beyond 64 bits becomes a
+/// float.
 pub(super) fn long_number(text: &str) -> Option<Scalar> {
     // serde_json reads `-0` as a float.
     if text != "-0"

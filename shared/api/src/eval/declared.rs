@@ -117,7 +117,7 @@ impl EvalRequest {
     }
 }
 
-/// Returns whether a value needs no conversion, which is faster to test than to attempt.
+/// Returns whether a value already has the type `ty`. This test is faster than attempting a conversion.
 fn has_type(value: &Scalar, ty: Option<ColumnType>) -> bool {
     ty.is_some() && value.column_type() == ty
 }

@@ -12,9 +12,9 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 const TAGS: [&str; 8] = ["int", "float", "boolean", "string", "tuple", "date", "timestamp", "decimal"];
-/// The levels of arrays and objects that are kept. Each needs stack.
+/// The maximum nesting depth of arrays and objects, which bounds the recursion.
 const DEPTH_MAX: usize = 128;
-/// How many members with the name of a type may contain each other. The text of each is read twice.
+/// The maximum nesting depth of members that are named like a type tag, such as `date`. Each level is parsed twice.
 const TAG_DEPTH_MAX: usize = 8;
 
 pub(super) type Members<'j> = Vec<(Cow<'j, str>, JsonNode<'j>)>;
@@ -32,7 +32,7 @@ pub(super) struct JsonObject<'j> {
     pub(super) tagged: Option<Result<Scalar, String>>,
 }
 
-/// An object of values, and what its reading depended on.
+/// A parsed object of values. It records which of its parts could be parsed differently for other formulas or types.
 #[derive(Default)]
 pub(super) struct JsonDocument<'j> {
     pub(super) members: Members<'j>,
@@ -44,7 +44,7 @@ pub(super) struct JsonDocument<'j> {
 }
 
 impl JsonDocument<'_> {
-    /// Returns whether a document that was parsed for no formula would differ for these.
+    /// Returns whether this document, parsed without knowing the formulas, must be parsed again for `mentions`.
     pub(super) fn depends_on(&self, mentions: &Mentions<'_>) -> bool {
         self.has_objects || (self.has_tags && TAGS.iter().any(|tag| mentions.reads_member(tag)))
     }
@@ -97,7 +97,7 @@ struct DocumentParser<'a, 'm, 'j> {
 /// Where a value is in its document.
 #[derive(Clone, Copy)]
 struct Nesting<'p> {
-    /// The name of the value. It only serves to find decimals, and is empty where it cannot be one.
+    /// The value's dotted name, which is used only to find declared decimals. It is empty if the value cannot be one.
     path: &'p str,
     is_decimal: bool,
     is_element: bool,
@@ -246,8 +246,8 @@ impl<'j> DocumentParser<'_, '_, 'j> {
     }
 }
 
-/// Reads a JSON number as a decimal, without the zeros that end its fraction. One with too many digits stays text,
-/// which its declaration then refuses.
+/// Reads a JSON number as a decimal without trailing zeros. A number with too many digits is returned as a string,
+/// which the check of its declared type then rejects.
 fn exact_number(text: &str) -> Scalar {
     let Some(mut decimal) = Decimal::parse(text.as_bytes()) else { return text.into() };
     while decimal.scale() > 0
@@ -270,7 +270,7 @@ fn tagged(tag: &str, json: &str, object: &str) -> Option<Result<Scalar, String>>
         ("timestamp", Some(text)) => parse_timestamp(text.as_bytes()).map(Scalar::Timestamp),
         _ => None,
     };
-    // The position of an error would be relative to the object.
+    // Strip the error's position, which is relative to `object` and not to the request.
     let reason = |error: serde_json::Error| {
         error.to_string().trim_end_matches(&format!(" at line {} column {}", error.line(), error.column())).to_owned()
     };

@@ -15,17 +15,18 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The work of making one element of a list. Each byte of JSON pays for one, which bounds the memory of the nulls.
+/// The work units charged per list element. The budget allows one element per byte of JSON, which bounds the memory of
+/// the nulls that fill in for missing members.
 const ELEMENT_WORK: usize = 8;
-/// The further work that all evaluations of a request share.
+/// An additional work budget, which all evaluations of a request share.
 const SPARE_WORK: usize = 1 << 20;
-/// The most names that are kept only to suggest one for a misspelled name.
+/// The maximum number of unread names that are kept as suggestions for a misspelled name.
 const SUGGESTED_MAX: usize = VARIABLES_MAX / 4;
-/// The longest JSON that is read again to find them.
+/// The maximum size of JSON that is parsed a second time to collect suggestions.
 const SUGGESTED_BYTES_MAX: usize = 32 << 10;
 /// Up to this many names, comparing all pairs is faster than sorting.
 const PAIRED_NAMES_MAX: usize = 12;
-/// The value of an object that is declared or in a list. It counts for `len` and is not null.
+/// The placeholder for an object that is a declared variable or a list element. It is not null, and `len` counts it.
 const OBJECT: Scalar = Scalar::Boolean(true);
 
 type Named = Vec<(String, Scalar)>;
@@ -33,14 +34,14 @@ type Named = Vec<(String, Scalar)>;
 /// The JSON of `variables` or `columns`.
 pub(super) struct WrittenValues<'j> {
     json: Cow<'j, str>,
-    /// The values as they are without declared types.
+    /// The values, parsed without regard to declared types.
     parsed: Option<JsonDocument<'j>>,
-    /// Whether they were parsed for their formula.
+    /// Whether the formula was known when the values were parsed.
     has_formula: bool,
 }
 
 impl<'j> WrittenValues<'j> {
-    /// Parses the object at `cursor`. `formula` is the only one that reads it, if that is known.
+    /// Parses the object at `cursor`. `formula` is given if it is known to be the only formula that reads the object.
     pub(super) fn parse(cursor: &mut BodyCursor<'j>, formula: Option<&str>) -> Option<Self> {
         let start = *cursor;
         let parsed = document::parse(cursor, &Mentions::new(formula.as_slice()), false, &BTreeSet::new()).ok()?;
@@ -89,7 +90,7 @@ impl<'a> ValueReader<'a> {
         let JsonDocument { members, has_skipped, .. } = self.document(&mut values, &mentions)?;
         let may_collide = has_skipped && members.iter().any(|(name, _)| name.contains('.'));
         let named = self.flatten(members, bytes, &mentions)?;
-        // An unknown variable needs the other names for its suggestion.
+        // To suggest a correction for an unknown variable, the skipped members' names are needed too.
         let is_unknown = |path: &str| named.iter().all(|(name, _)| name != path) && !self.is_declared(path);
         let needs_names = || named.is_empty() || (named.len() < SUGGESTED_MAX && mentions.any_member_path(&is_unknown));
         if has_skipped && bytes <= SUGGESTED_BYTES_MAX && (may_collide || needs_names()) {
@@ -141,7 +142,7 @@ impl<'a> ValueReader<'a> {
         self.decimals.get_or_init(|| self.declarations().filter_map(decimal).collect())
     }
 
-    /// Parses the values, unless that is done and neither the formulas nor the types would change the result.
+    /// Parses the values. An earlier parse is reused if neither the formulas nor the types would change it.
     fn document<'j>(
         &self,
         values: &'j mut WrittenValues<'_>,
@@ -243,7 +244,7 @@ impl Flattener<'_, '_> {
                 let value = self.tagged_value(&name, object.tagged.as_ref())?.or(is_read.then_some(OBJECT));
                 self.named.extend(value.map(|value| (name.clone(), value)));
                 if repeated(&object.members).is_some() {
-                    // Of members with the same name, the last counts.
+                    // If a member's name is repeated, its last value wins.
                     let mut seen = BTreeSet::new();
                     object.members.reverse();
                     object.members.retain(|(member, _)| seen.insert(member.clone()));

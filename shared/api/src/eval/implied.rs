@@ -8,7 +8,8 @@ use quipu_spec::job::{ColumnType, ListVariable, Scalar};
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 
-/// The most values that are examined for the absent members of one request. Further variables stay unknown.
+/// The maximum number of values that are examined for the absent members of one request. Further variables stay
+/// unknown.
 const IMPLIED_VALUES_MAX: usize = 1 << 18;
 /// Up to this many variables, a linear search is faster than building a set.
 const SEARCHED_NAMES_MAX: usize = 32;
@@ -20,7 +21,7 @@ fn given(variables: &[(String, Scalar)]) -> impl Iterator<Item = (&str, &[Scalar
     variables.iter().map(|(name, value)| (name.as_str(), slice::from_ref(value)))
 }
 
-/// Returns whether a value stands for members that the JSON does not name.
+/// Returns whether a value is a null or a list. Formulas may read members of those that the JSON does not contain.
 fn implies_members(value: &Scalar) -> bool {
     matches!(value, Scalar::Empty | Scalar::Tuple(_))
 }
@@ -31,9 +32,10 @@ fn may_read_element(formula: &str) -> bool {
     formula.contains('[') || formula.as_bytes().windows(3).any(is_quantifier)
 }
 
-/// Finds the members that formulas read of a null, of an empty list, or of objects that all lack them.
+/// Finds the members that formulas read but the JSON lacks, because their parent is null, an empty list, or objects
+/// without that member.
 struct AbsentMembers<'a> {
-    /// Only these may be missing from an object. Any other name is more likely misspelled.
+    /// The declared variables. Only they may be missing from an object; any other missing name is probably a typo.
     declared: BTreeSet<&'a str>,
     values_left: usize,
 }
@@ -44,7 +46,7 @@ impl AbsentMembers<'_> {
         let paths = mentions.paths().iter().map(String::as_str);
         let absent = paths.filter(|path| !own.contains_key(path)).filter_map(|path| {
             let parents = path.rmatch_indices('.').find_map(|(at, _)| own.get(&path[..at]))?;
-            // A shared member is hidden by a null, and a shared list by a list.
+            // An evaluation's null shadows any shared member, but its list shadows only a member that is a list.
             let shared = shared.get(path).and_then(|values| values.first());
             let hides =
                 |own: &Scalar| matches!((own, shared), (Scalar::Empty, _) | (Scalar::Tuple(_), Some(Scalar::Tuple(_))));
@@ -60,7 +62,7 @@ impl AbsentMembers<'_> {
         absent.take(VARIABLES_MAX).collect()
     }
 
-    /// Adds members to `own`. The nulls of `absent` variables have none.
+    /// Adds the implied members to `own`. The `absent` variables get no members, although they are null.
     fn add(&mut self, formulas: &[&str], own: &mut Vec<(String, Scalar)>, absent: &[String], shared: &Given<'_>) {
         if own.iter().any(|(_, value)| implies_members(value)) {
             let mut parents: Given<'_> = given(own).collect();
@@ -121,7 +123,7 @@ impl EvalRequest {
         }
     }
 
-    /// Adds the variables that have a list as their value to the lists of the symbols, where the parser finds them.
+    /// Records each variable whose value is a list in `symbols.lists`, which the parser consults.
     pub(super) fn infer_lists(&mut self) {
         if !self.subject.formulas().any(may_read_element) {
             return;
@@ -138,7 +140,7 @@ impl EvalRequest {
         let mentions = Mentions::new(&formulas);
         let lists = all.iter().filter(|(_, values)| values.iter().any(|value| matches!(value, Scalar::Tuple(_))));
         let mut lists: BTreeSet<&str> = lists.map(|(name, _)| *name).filter(|name| mentions.may_read(name)).collect();
-        // Brackets stay letters where a variable has a name such as `xs[0]`.
+        // If a variable is literally named `xs[0]`, brackets after `xs` are part of a name and not an index.
         let bases = all.iter().filter_map(|(name, _)| Some(name.split_once('[')?.0));
         for name in bases.chain(self.symbols.lists.iter().map(|list| list.name.as_str())) {
             lists.remove(name);

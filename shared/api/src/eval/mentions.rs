@@ -7,18 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The names in some formulas. Nothing is computed until it is needed.
 pub(super) struct Mentions<'a> {
     texts: &'a [&'a str],
-    /// The sorted [`words`], or `None` if a name may be split.
+    /// The sorted [`words`], or `None` if [`may_split_name`] holds for a formula.
     words: OnceCell<Option<Vec<(u64, &'a str)>>>,
     paths: OnceCell<BTreeSet<String>>,
 }
 
-/// Returns the words of `text`, each after its last eight bytes, which decide most comparisons.
+/// Returns the words of `text`. Each is paired with its last eight bytes as a `u64`, which speeds up comparisons.
 fn words(text: &str) -> impl Iterator<Item = (u64, &str)> {
     let words = text.split(|letter: char| !letter.is_alphanumeric()).filter(|word| !word.is_empty());
     words.map(|word| (word.bytes().fold(0, |last, byte| last << 8 | u64::from(byte)), word))
 }
 
-/// Returns whether a formula has a point that is not within a number.
+/// Returns whether a formula contains a dot that is not a decimal point.
 pub(super) fn may_read_member(formula: &str) -> bool {
     formula.as_bytes().windows(2).any(|pair| pair[0] == b'.' && !pair[1].is_ascii_digit())
 }
@@ -45,7 +45,7 @@ impl<'a> Mentions<'a> {
     }
 
     /// Returns the full names that the formulas appear to read: `items.qty` for `items[0].qty`, and for `i.qty` in
-    /// `any(i, items, ..)`. Keywords count as names, and names with signs need their backticks to be found.
+    /// `any(i, items, ..)`. Keywords count as names, and names with special characters are found only in backticks.
     pub(super) fn paths(&self) -> &BTreeSet<String> {
         self.paths.get_or_init(|| {
             let mut paths = BTreeSet::new();
@@ -102,8 +102,8 @@ fn visit_paths(mut rest: &str, visit: &mut dyn FnMut(&str)) {
     let mut lists: BTreeMap<&str, String> = BTreeMap::new();
     // The path before each open bracket, the latest path, and the two latest words.
     let (mut indexed, mut path, mut previous) = (Vec::new(), String::new(), ["", ""]);
-    // The targets of earlier statements, which are no inputs, and that of this one. After a leading `=`, a `;` separates
-    // arguments.
+    // The variables that earlier statements assign, which are not inputs, and the current statement's target. After a
+    // leading `=`, a `;` separates arguments.
     let (mut assigned, mut target) = (BTreeSet::<&str>::new(), None::<&str>);
     let has_statements = rest.contains(';') && !rest.trim_start().starts_with('=');
     let mut begins_statement = has_statements;

@@ -37,7 +37,8 @@ use utoipa::ToSchema;
 /// Maximum number of variables in one evaluation. Each is looked up by name, and listed in messages.
 pub const VARIABLES_MAX: usize = 1_000;
 
-/// How the message of [`EvalRequestError::Syntax`] begins. Serde passes on nothing but the message.
+/// The prefix of the message of [`EvalRequestError::Syntax`]. It identifies the error, because serde keeps only the
+/// text.
 pub const INVALID_VALUES: &str = "invalid JSON in `variables` or `columns`";
 
 /// The value of a formula, or why it has none.
@@ -50,8 +51,8 @@ pub struct EvalRequest {
     pub subject: EvalSubject,
     /// Variables shared by all evaluations. An evaluation's own variables take precedence.
     pub variables: Variables,
-    /// The shared variables that are null because they are declared but not given, which [`Self::declare`] finds. They
-    /// are unknown to a formula that can have no value without them.
+    /// The shared variables that are null because they are declared but not given, which [`Self::declare`] finds. A
+    /// formula that cannot have a value without one of them reports it as unknown.
     pub absent: Vec<String>,
     /// The symbols that the formulas may use.
     pub symbols: SymbolPolicy,

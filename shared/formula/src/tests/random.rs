@@ -173,7 +173,7 @@ fn agree(text: &str, refused: &[ErrorCode]) {
         return;
     }
     let theirs = eval_with_evalexpr(text, &bindings());
-    // Only an error may gain a meaning, which is that of its standard spelling.
+    // Only text that is otherwise an error may be rewritten, and it must then behave like its standard spelling.
     if let Ok(formula) = Formula::parse(text, &FormulaLimits::default())
         && let Some(standard) = formula.standard_text()
     {

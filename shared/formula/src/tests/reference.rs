@@ -65,7 +65,7 @@ pub(super) fn has_branches(text: &str) -> bool {
 /// failure.
 pub(super) fn assert_same(text: &str, bindings: &[(&str, Scalar)], ulps_max: u64) -> Result<Scalar, FormulaError> {
     let ours = eval_with(text, bindings);
-    // An error of evalexpr may be another spelling here.
+    // Text that evalexpr rejects may be valid here as another spelling.
     let standard =
         crate::Formula::parse(text, &crate::FormulaLimits::default()).ok().and_then(|own| own.standard_text());
     let theirs = eval_with_evalexpr(text, bindings)

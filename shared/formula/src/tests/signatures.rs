@@ -117,7 +117,7 @@ fn calls() -> Vec<Template> {
             Arguments::Between(low, high) => low..=high,
             Arguments::AtLeast(low) => low..=low + 1,
         };
-        // `operators` has the loops, whose first argument is no value.
+        // The loops are tested by `operators`, because their first argument is a name and not a value.
         let is_loop = info.parameter(0).is_some_and(|(_, types)| types == "name");
         for count in BTreeSet::from_iter(counts.chain([0, 1]).filter(|count| *count < 2 || !is_loop)) {
             // A bare name would begin a loop in `any` and `all`.

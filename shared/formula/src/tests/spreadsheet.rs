@@ -40,7 +40,7 @@ fn values_match_libreoffice() {
 
 #[test]
 fn values_for_decimals_match_libreoffice() {
-    // A third is no decimal.
+    // A third has no exact decimal representation.
     for (formula, value) in
         recorded().filter(|(formula, _)| !formula.contains("/ 3") && formula.matches('(').count() == 1)
     {

@@ -5,23 +5,23 @@
 use super::operators::is_operator_word;
 use Alias::{Branches, Choice, Concatenation, Fold, Logic, Name, Switch, Template};
 
-/// One form of another language's function.
+/// How to translate one overload of another language's function.
 #[derive(Clone, Copy)]
 pub(super) enum Alias {
     /// A built-in function with the same arguments.
     Name(&'static str),
-    /// A formula of this number of arguments.
+    /// An argument count, and a formula in which `$1`, `$2`, .. stand for the arguments.
     Template(usize, &'static str),
-    /// A formula of two values, which combines two or more arguments.
+    /// A template with two operands, which is folded over two or more arguments.
     Fold(&'static str),
-    /// A formula of two booleans, which combines one or more arguments, and the value that does not change its result.
+    /// A template with two boolean operands, which is folded over one or more arguments, and its identity element.
     Logic(&'static str, bool),
     Concatenation,
-    /// Pairs of a condition and a value.
+    /// The arguments are pairs of a condition and a value, as in `IFS`.
     Branches,
-    /// A value, pairs of a key and a result, and an optional default.
+    /// The arguments are a value, pairs of a key and a result, and an optional default, as in `SWITCH`.
     Switch,
-    /// A position from 1, and the values.
+    /// The arguments are a 1-based index and the values to choose from, as in `CHOOSE`.
     Choice,
 }
 
@@ -37,27 +37,28 @@ impl Alias {
     }
 }
 
-/// Names, separated by spaces, with their forms.
+/// A table that maps space-separated function names to their overloads.
 type Aliases = &'static [(&'static str, &'static [Alias])];
 
-/// Returns the forms of the function `name`, in any letter case.
+/// Returns the overloads of the function `name`, ignoring letter case.
 pub(super) fn find<T>(aliases: &[(&str, &'static [T])], name: &str) -> &'static [T] {
     let entry = aliases.iter().find(|(names, _)| names.split(' ').any(|own| own.eq_ignore_ascii_case(name)));
     entry.map_or(&[], |(_, forms)| forms)
 }
 
-/// Returns whether `name` is, in lower case, the function of another language and not an operator.
+/// Returns whether `name` is the lowercase name of another language's function, and is not also an operator.
 pub fn is_alias(name: &str) -> bool {
     name == folded(name) && !is_operator_word(name) && !find(OTHER_NAMES, name).is_empty()
 }
 
-/// Returns a function's name in lower case, without the `Math.` of Python and JavaScript. Their `round` differs.
+/// Lowercases a function's name, and strips the prefix `Math.` of Python and JavaScript. `Math.round` keeps the prefix,
+/// because it rounds differently from the built-in `round`.
 pub(super) fn folded(name: &str) -> String {
     let name = name.to_ascii_lowercase();
     name.strip_prefix("math.").filter(|short| *short != "round").unwrap_or(&name).to_owned()
 }
 
-/// The functions whose names no built-in function has.
+/// The functions of other languages that have no built-in function of the same name.
 pub(super) const OTHER_NAMES: Aliases = &[
     ("and", &[Logic("$1 && $2", true)]),
     ("or", &[Logic("$1 || $2", false)]),
@@ -142,7 +143,7 @@ pub(super) const OTHER_NAMES: Aliases = &[
         "datedif",
         &[Template(
             3,
-            // The last day of a shorter month completes no month, and an end before the start is an error.
+            // `DATEDIF` does not count 31 January to 28 February as a month, and fails if the end precedes the start.
             r#"date_diff(
                 date($1) + int(cell::finite(if(date($2) < date($1), nan, 0.0))),
                 date($2) - int(str::to_lowercase($3) != "d" && day(date($2)) < day(date($1))),
@@ -167,7 +168,7 @@ pub(super) const OTHER_NAMES: Aliases = &[
     ("floor.math", &[Template(1, "floor($1)"), Template(2, "floor($1, math::abs($2))")]),
 ];
 
-/// The forms that built-in functions have after a leading `=`.
+/// The overloads that replace built-in functions after a leading `=`.
 pub(super) const SPREADSHEET: Aliases = &[
     ("if", &[Template(2, "if($1, $2, false)")]),
     ("date", &[Template(3, r#"date_add(date($1), $2 - 1, "month") + ($3 - 1)"#)]),
@@ -204,10 +205,10 @@ pub(super) const SPREADSHEET: Aliases = &[
     ),
 ];
 
-/// The characters of a string, or the elements of a list.
+/// Counts the characters of a string, or the elements of a list.
 const SIZE: Alias = Template(1, r#"if(typeof($1) == "string", str::char_len(str($1)), len($1))"#);
 
-/// The methods, whose first argument stands before the dot.
+/// The methods. In their templates, `$1` is the receiver.
 pub(super) const METHODS: Aliases = &[
     ("startswith", &[Template(2, "str::starts_with($1, $2)")]),
     ("endswith", &[Template(2, "str::ends_with($1, $2)")]),

@@ -56,7 +56,7 @@ pub(super) fn read_as_variables(text: &str, tokens: &mut Vec<FormulaToken>, vari
     for (first, last) in spans(tokens) {
         let (start, end) = (tokens[first].start, tokens[last].end);
         let call = &text[start..end];
-        // `row_number()` is one variable in any letter case.
+        // A call without arguments, such as `row_number()`, matches its variable in any letter case.
         let folded = || if last == first + 2 { variables.get(&call.to_ascii_lowercase()) } else { None };
         if first >= next
             && let Some(variable) = variables.get(call).or_else(folded)

@@ -13,7 +13,7 @@ use quipu_kernel::syntax::is_identifier;
 use quipu_spec::job::ColumnType;
 
 impl<'a> Rewriter<'a> {
-    /// Consumes the call that the next name begins. Returns `None` if the name is a variable.
+    /// Consumes a call that starts at the next token. Returns `None` if that token is a variable.
     pub(super) fn call(&mut self) -> Result<Option<Fragment>, FormulaError> {
         let (at, given) = (self.at, self.written[self.at].name.clone());
         let has_parentheses = self.is(at + 1, "(");
@@ -58,7 +58,7 @@ impl<'a> Rewriter<'a> {
         call.map(Some)
     }
 
-    /// Returns the text before the dot and the forms of the method, if the token `at` calls one.
+    /// If the token `at` calls a method, returns the receiver's text and the method's overloads.
     pub(super) fn method_at(&self, at: usize) -> Option<(&'a str, &'static [Alias])> {
         let (receiver, name) = self.source(at).rsplit_once('.')?;
         let forms = aliases::find(aliases::METHODS, name);
@@ -109,7 +109,7 @@ impl<'a> Rewriter<'a> {
         Ok(Some(self.called(at, callee.map(|_| name), argument)))
     }
 
-    /// Returns a call of the function `name`, or else of the unknown one that the token `at` names.
+    /// Builds a call of the function `name`. With `None`, the function is unknown and keeps the name in the token `at`.
     fn called(&mut self, at: usize, name: Option<&str>, argument: Fragment) -> Fragment {
         self.written[at] = self.token_at(at, Kind::Function, name.unwrap_or(&self.written[at].name));
         let mut call = Fragment::new(self.written[at].clone(), self.text);
@@ -124,7 +124,7 @@ impl<'a> Rewriter<'a> {
         let forms = match callee {
             None => aliases::find(aliases::OTHER_NAMES, name),
             Some(FunctionKind::BuiltIn(_)) if self.is_spreadsheet => aliases::find(aliases::SPREADSHEET, name),
-            // The languages that write `LEN` count characters.
+            // In spreadsheets and SQL, `LEN` counts characters, whereas the built-in `len` counts bytes.
             Some(FunctionKind::BuiltIn(_)) if name == "len" && !is_exact => aliases::find(aliases::SPREADSHEET, name),
             _ => &[],
         };
@@ -170,7 +170,7 @@ impl<'a> Rewriter<'a> {
         }
     }
 
-    /// Warns about a call whose value differs between the languages that have it.
+    /// Warns about a call of a function that gives different results in different languages.
     fn warn_about_call(&mut self, name: &str, is_exact: bool, arguments: &[Fragment]) {
         let first = arguments.first().and_then(|first| first.single(Kind::Text, self.text)).unwrap_or_default();
         let year = arguments.first().and_then(|first| first.single(Kind::Literal, self.text)?.parse::<i64>().ok());
@@ -219,7 +219,7 @@ impl<'a> Rewriter<'a> {
             Alias::Name(template) | Alias::Template(_, template) => self.fill(at, template, arguments),
             Alias::Fold(template) => self.fold(at, template, arguments),
             Alias::Logic(template, neutral) => {
-                // A spreadsheet takes numbers for conditions too, and skips blanks.
+                // A spreadsheet also accepts numbers as conditions, and skips blank cells.
                 let test = |own: Fragment| match own.ty {
                     Some(ColumnType::Boolean) => Ok(own),
                     _ if self.is_spreadsheet => self.fill(at, &format!("coalesce(bool($1), {neutral})"), [own]),

@@ -14,18 +14,18 @@ use quipu_spec::job::ColumnType;
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Conversion {
     Unchanged,
-    /// Any value but a blank.
+    /// A value of any type. Only a blank cell is converted.
     Value,
     Number,
-    /// A number of 15 significant digits.
+    /// A number, rounded to 15 significant digits.
     Rounded,
-    /// A number without its fraction.
+    /// A number, truncated to an integer.
     Count,
     /// A float other than 0.
     Divisor,
     Text,
     Condition,
-    /// The form in which a value is compared.
+    /// A comparison key.
     Key,
 }
 
@@ -33,7 +33,7 @@ pub(super) enum Conversion {
 const PARTIAL: &str =
     "sqrt ln log log10 log2 exp power pow mod asin acos acosh atanh sinh cosh gamma gammaln normsinv norm.s.inv";
 
-/// The conversions of each function's arguments. The last one repeats.
+/// The conversions of each function's arguments. The last conversion also applies to any further arguments.
 const ARGUMENTS: &[(&str, &[Conversion])] = &[
     (PARTIAL, &[Number]),
     ("abs sign sin cos tan atan atan2 tanh asinh degrees radians erf erfc normsdist", &[Number]),
@@ -110,7 +110,7 @@ impl Rewriter<'_> {
         name: &str,
         arguments: &mut [Fragment],
     ) -> Result<(), FormulaError> {
-        // These are a total, and forms that no spreadsheet has.
+        // Convert nothing in `sum(x)`, which is a total, or in an overload that spreadsheets do not have.
         let has_unit = name == "trunc" && arguments.get(1).is_some_and(Fragment::is_text);
         if has_unit || matches!((name, arguments.len()), ("sum", 1) | ("date", 1 | 2) | ("replace", 3)) {
             return Ok(());
@@ -118,7 +118,7 @@ impl Rewriter<'_> {
         let conversions = aliases::find(ARGUMENTS, name);
         let conversions = conversions.iter().chain(conversions.last().into_iter().cycle());
         for (argument, conversion) in arguments.iter_mut().zip(conversions) {
-            // Only a string can be the zone of `weekday`.
+            // A string argument of `weekday` is a time zone, so it is not converted.
             if name != "weekday" || !argument.is_text() {
                 *argument = self.cell(at, *conversion, std::mem::take(argument))?;
             }
@@ -150,17 +150,18 @@ impl Rewriter<'_> {
         Some(if arguments.iter().all(Fragment::is_variable) { format!("coalesce({call}, {otherwise})") } else { call })
     }
 
-    /// Compares as a spreadsheet does: without letter case, to 15 digits, and with a blank as the zero of any type.
+    /// Compares as a spreadsheet does: ignores letter case, rounds numbers to 15 digits, and treats a blank cell as the
+    /// zero value of its type.
     pub(super) fn compare_as_cells(&mut self, at: usize, sign: &str, mut operands: [Fragment; 2]) -> Rewritten {
         let (text, plain) = (self.text, format!("$1 {sign} $2"));
         let literal = operands.iter().find_map(|own| own.single(Kind::Text, text)).map(|own| &own[1..own.len() - 1]);
         let has_case =
             |own: &str| own.to_lowercase() != own.to_uppercase() && parse_timestamp(own.as_bytes()).is_none();
-        // A word or "" may be compared with a cell of any type.
+        // A cell of any type may be compared with a word or with "", so convert the cell to text.
         let template = match literal {
             Some("") => Some("coalesce(str($1), \"\")"),
             Some(word) if has_case(word) => Some("str::to_lowercase(coalesce(str($1), \"\"))"),
-            // The other operand stays as it is, because its type decides how a code or a date is read.
+            // Do not convert the other operand: its type decides whether the literal is a code or a date.
             Some(_) => return self.compare_with_blank(at, plain, "\"\"", operands),
             None if operands.iter().any(|own| own.ty == Some(ColumnType::Boolean)) => {
                 return self.compare_with_blank(at, plain, "false", operands);
@@ -177,7 +178,7 @@ impl Rewriter<'_> {
         self.fill(at, &plain, operands)
     }
 
-    /// Fills the template `test`. If an operand is a variable, `blank` replaces its null.
+    /// Fills the template `test`. If an operand is a variable, the test uses `blank` where that variable is null.
     fn compare_with_blank(&mut self, at: usize, mut test: String, blank: &str, operands: [Fragment; 2]) -> Rewritten {
         if let Some(index) = operands.iter().position(Fragment::is_variable) {
             test = format!("coalesce({test}, {})", test.replace(["$1", "$2"][index], blank));

@@ -1,4 +1,4 @@
-//! Decides whether tokens that pass the grammar check are still an error in the standard syntax.
+//! Detects formulas that pass the grammar check but are invalid in the standard syntax, and may therefore be rewritten.
 
 use super::lexer::{self, literal_for};
 use super::operators::is_operator_word;
@@ -38,8 +38,8 @@ pub fn ambiguous_names(text: &str) -> Vec<String> {
     names.into_iter().collect()
 }
 
-/// Returns the words such as `True` or `None` in a formula that has no leading `=`. With each comes whether it is an
-/// operand of arithmetic or of `<`, where only a variable makes sense.
+/// Returns the words such as `True` or `None` in a formula that has no leading `=`. Each word has a flag that is set if
+/// it is an operand of arithmetic or of `<`, where only a variable makes sense.
 pub fn literal_words(text: &str) -> Vec<(String, bool)> {
     let tokens = scan::scan(text, &FormulaLimits::CEILING).unwrap_or_default();
     let computes = |at: usize| {
@@ -71,7 +71,7 @@ pub(super) fn is_local(tokens: &[FormulaToken], name: &str, vocabulary: Vocabula
     let is_loop = |token: &FormulaToken| {
         token.kind == Kind::Function && (vocabulary.function)(&token.name) == Some(FunctionKind::Loop)
     };
-    // `any(True, x)` has two values.
+    // In `any(True, x)`, `True` is an argument and not a loop variable.
     let is_loop = |token: &FormulaToken| is_loop(token) && !matches!(token.name.as_str(), "any" | "all");
     let is_declaration = |run: &[FormulaToken]| run[3].kind == Kind::Comma && run[2].name == name && is_loop(&run[0]);
     let is_assigned = tokens.iter().any(|token| token.kind == Kind::Target && token.name == name);
@@ -81,7 +81,7 @@ pub(super) fn is_local(tokens: &[FormulaToken], name: &str, vocabulary: Vocabula
 /// Returns whether the tokens call an unknown function, or read an unknown variable that may be another spelling.
 pub(super) fn has_unknown_name(text: &str, tokens: &[FormulaToken], vocabulary: Vocabulary<'_>) -> bool {
     tokens.iter().enumerate().any(|(at, token)| match token.kind {
-        // The name before an index is a variable.
+        // The scanner marks the `z` of `z[k]` as a function, but it is a variable.
         Kind::Function
             if tokens
                 .get(at + 1)
@@ -90,7 +90,7 @@ pub(super) fn has_unknown_name(text: &str, tokens: &[FormulaToken], vocabulary: 
             (is_ambiguous(&token.name) || is_operator_word(&token.name)) && !(vocabulary.is_variable)(&token.name)
         }
         Kind::Function if (vocabulary.function)(&token.name).is_none() => true,
-        // In `code like "A%"`, both names are functions.
+        // In `code like "A%"`, the scanner marks both `code` and `like` as functions.
         Kind::Function => tokens.get(at + 1..at + 3).is_some_and(|next| {
             is_operator_word(&next[0].name)
                 && next[0].kind == Kind::Function
@@ -106,15 +106,15 @@ pub(super) fn has_unknown_name(text: &str, tokens: &[FormulaToken], vocabulary: 
 #[derive(Default)]
 struct Level {
     needs_boolean: bool,
-    /// Whether the current operand of `&&`, `||` or a separator has one of `<`, `<=`, `>` and `>=`.
+    /// Whether `<`, `<=`, `>` or `>=` has occurred since the last `&&`, `||` or separator.
     orders: bool,
     /// Whether the first element is an assignment with `=`.
     assigns: bool,
     has_separator: bool,
 }
 
-/// Returns whether the tokens have a type error whatever the variables are: `a < b < c` orders a boolean, and in
-/// `if(a = 1, ..)` or `(a = 1) && b` an assignment stands for a boolean.
+/// Returns whether the tokens have a type error whatever the variables are: `a < b < c` applies `<` to a boolean, and
+/// in `if(a = 1, ..)` or `(a = 1) && b` an assignment stands for a boolean.
 pub(super) fn must_fail(tokens: &[FormulaToken], vocabulary: Vocabulary<'_>) -> bool {
     let is_logic = |at: usize| matches!(kind_at(tokens, at), Some(Kind::And | Kind::Or | Kind::Not));
     let (mut level, mut outer) = (Level { needs_boolean: vocabulary.is_condition, ..Level::default() }, Vec::new());

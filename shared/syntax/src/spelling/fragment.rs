@@ -1,4 +1,4 @@
-//! Joins rewritten operands to standard tokens, with parentheses only where the standard precedence needs them.
+//! Combines rewritten operands into standard tokens, with parentheses only where the standard precedence needs them.
 
 use super::FunctionKind;
 use super::rewriter::{Rewriter, Rewritten};
@@ -7,7 +7,7 @@ use crate::scan::{self, FormulaToken, Kind, NULL};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::ColumnType;
 
-/// How tightly an operator binds, from the loosest.
+/// How tightly an operator binds. The variants are ordered from loosest to tightest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Precedence {
     Assignment,
@@ -16,7 +16,7 @@ pub(super) enum Precedence {
     Or,
     Xor,
     And,
-    /// The word `not`. The sign `!` is [`Self::Unary`].
+    /// The word `not`. The operator `!` is [`Self::Unary`].
     Not,
     Comparison,
     Concatenation,
@@ -69,7 +69,7 @@ impl Fragment {
         Self { tokens: vec![token], ty, ..Self::default() }
     }
 
-    /// Returns the spelling of the only token, if it has this kind.
+    /// If the fragment is a single token of this `kind`, returns its spelling.
     pub(super) fn single<'a>(&'a self, kind: Kind, text: &'a str) -> Option<&'a str> {
         match &self.tokens[..] {
             [token] if token.kind == kind => Some(token.spelling(text)),
@@ -89,7 +89,7 @@ impl Fragment {
         self.tokens.iter().any(|token| token.kind == kind)
     }
 
-    /// Appends `inner`, which stands within `open` parentheses of this fragment.
+    /// Appends `inner`, which is nested `open` parentheses deep in this fragment.
     pub(super) fn append(&mut self, mut inner: Self, open: usize) {
         self.depth = self.depth.max(open + inner.depth);
         if self.tokens.is_empty() {
@@ -159,7 +159,8 @@ impl Rewriter<'_> {
         if let Some(FunctionKind::BuiltIn(ty)) = (self.vocabulary.function)(function) { ty } else { None }
     }
 
-    /// Copies an operand that the standard spelling has twice. Nested copies multiply, so their total is limited.
+    /// Copies an operand that occurs twice in the standard spelling. Nested copies grow exponentially, so their total
+    /// size is limited.
     pub(super) fn copy(&mut self, at: usize, operand: &Fragment) -> Rewritten {
         if operand.tokens.iter().any(|token| token.kind.is_assignment()) {
             let message = format!("an operand of {} cannot assign: assign it in a statement before", self.shown(at));

@@ -13,7 +13,7 @@ use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier, is_name_char, is_o
 use quipu_spec::evaluation::FormulaLimits;
 use std::collections::HashSet;
 
-/// The signs that have a standard equivalent. A sign comes before its prefixes.
+/// The operator symbols that have a standard equivalent. A symbol is listed before any of its prefixes.
 const SYNONYMS: [(&str, Kind, &str); 12] = [
     ("===", Kind::Equal, "=="),
     ("!==", Kind::NotEqual, "!="),
@@ -29,10 +29,10 @@ const SYNONYMS: [(&str, Kind, &str); 12] = [
     ("{", Kind::Open, "("),
 ];
 
-/// The signs that have none, besides the single `&` and `|`.
+/// The operator symbols without a standard equivalent, apart from `&` and `|`.
 const SIGNS: [&str; 13] = ["<=>", "<<", ">>", "=>", "=<", "> =", "< =", "= =", "=~", "!~", "??", "?:", "?"];
 
-/// Returns whether a token of the kind [`Kind::Name`] is a sign.
+/// Returns whether a token of the kind [`Kind::Name`] is an operator symbol.
 pub(super) fn is_sign(name: &str) -> bool {
     SIGNS.contains(&name) || matches!(name, "&" | "|" | ":")
 }
@@ -48,7 +48,7 @@ pub fn is_spreadsheet(text: &str) -> bool {
     text.trim_start().strip_prefix('=').is_some_and(|rest| !rest.starts_with('='))
 }
 
-/// Tokenises a formula of any spelling whose names are not known. A text that cannot be tokenised has no tokens.
+/// Tokenises a formula in any spelling, without knowing its variables and functions. Returns no tokens on an error.
 pub(super) fn tokens_without_context(text: &str, limits: &FormulaLimits) -> Vec<FormulaToken> {
     let standard = scan::scan(text, limits);
     let has_sign = |token: &FormulaToken| token.name.contains(|c| is_other_sign(c) && !matches!(c, '[' | ']' | ':'));
@@ -69,9 +69,9 @@ struct Lexer<'a> {
     tokens: Vec<FormulaToken>,
     /// For each open bracket or brace, whether it begins an index.
     brackets: Vec<bool>,
-    /// The number of `?` that lack their `:`. Without one, `:` is a letter of a name.
+    /// The number of `?` operators that still need their `:`. While it is 0, `:` is an ordinary character of a name.
     questions: usize,
-    /// The offset of the last `:`. After it, `?` is a letter of a name.
+    /// The offset of the last `:`. After it, `?` is an ordinary character of a name.
     last_colon: usize,
     has_loop: bool,
 }
@@ -176,7 +176,7 @@ impl<'a> Lexer<'a> {
         Ok(())
     }
 
-    /// Consumes a sign, and returns whether there was one.
+    /// Consumes an operator symbol, and returns whether there was one.
     fn sign(&mut self, first: char) -> bool {
         let rest = self.rest();
         if let Some((sign, kind, standard)) = SYNONYMS.into_iter().find(|(sign, ..)| rest.starts_with(sign)) {

@@ -6,9 +6,9 @@
 //! - `detect` decides whether the standard tokens have a meaning.
 //! - `lexer` tokenises the text again, with the signs and quotes of other languages.
 //! - `rewriter` has the state, and `operators`, `operands`, `calls` and `sql` find the operands of each spelling.
-//! - `cells` converts them as a spreadsheet does, after a leading `=`.
-//! - `fragment` joins those to standard tokens, within the limits.
-//! - `aliases` has the functions of other languages, and [`crate::remedies`] what is refused.
+//! - `cells` converts the operands as a spreadsheet does, after a leading `=`.
+//! - `fragment` combines the operands into standard tokens, within the limits.
+//! - `aliases` has the functions of other languages, and [`crate::remedies`] the advice for refused spellings.
 
 mod aliases;
 mod call_sites;
@@ -65,22 +65,22 @@ pub struct Vocabulary<'a> {
 pub struct Respelled {
     /// The standard tokens, which have passed the grammar check.
     pub tokens: Vec<FormulaToken>,
-    /// The tokens of the text, in its order.
+    /// The tokens as the user wrote them, in source order.
     pub written: Vec<FormulaToken>,
     /// Warnings about text that means something else in the language that it seems to come from.
     pub warnings: Vec<String>,
-    /// Variables, each with a warning that applies if it is negative.
+    /// Pairs of a variable's name and the warning to give if its value is negative.
     pub signed: Vec<(String, &'static str)>,
 }
 
 /// How a formula is read.
 #[derive(Debug)]
 pub enum FormulaReading {
-    /// As its standard tokens.
+    /// The formula is in the standard syntax.
     Standard(Vec<FormulaToken>),
-    /// As its standard tokens, which have names that are not known yet. The error applies if they remain unknown.
+    /// The formula is in the standard syntax, but has unknown names. The error is reported if they remain unknown.
     Doubtful(Vec<FormulaToken>, FormulaError),
-    /// With other spellings.
+    /// The formula was rewritten from other spellings.
     Respelled(Respelled),
 }
 
@@ -113,7 +113,7 @@ pub fn read(
             Ok(FormulaReading::Standard(tokens))
         }
         (Ok(other), _) => Ok(FormulaReading::Respelled(other)),
-        // The standard check names the limit more precisely.
+        // Prefer the error of the standard grammar check, which names the exceeded limit more precisely.
         (Err(_), Err(error)) if error.code == ErrorCode::RunTooLong => Err(error.clone()),
         (Err(error), _) if is_error => Err(error),
         (Err(error), _) => Ok(FormulaReading::Doubtful(tokens, error)),

@@ -8,7 +8,7 @@ use crate::error::{ErrorCode, FormulaError, echo};
 use crate::grammar;
 use crate::scan::{FormulaToken, Kind, NULL};
 
-/// What the function before a list means for its elements.
+/// How the elements of an argument list are parsed, which depends on the called function.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ListRole {
     /// Whether `;` separates arguments, as in the spreadsheets of many countries.
@@ -55,7 +55,7 @@ impl Rewriter<'_> {
         self.list(Some(open), role)
     }
 
-    /// Consumes the rest of the list that the token `open` begins, or else the whole formula.
+    /// Consumes the rest of the list that starts at the token `open`, or the whole formula if `open` is `None`.
     pub(super) fn list(&mut self, open: Option<usize>, role: ListRole) -> Result<List, FormulaError> {
         let (comma, mut semicolon) = (self.last_in_list(self.at, ","), self.last_in_list(self.at, ";"));
         if role.has_no_statements
@@ -101,7 +101,7 @@ impl Rewriter<'_> {
         Ok(list)
     }
 
-    /// Returns the last `word` in the rest of a list from the token `from`, outside inner lists.
+    /// Returns the index of the last `word` between the token `from` and the end of its list, skipping nested lists.
     pub(super) fn last_in_list(&self, from: usize, word: &str) -> Option<usize> {
         let (mut open, mut last) = (0_usize, None);
         for (at, token) in self.written.iter().enumerate().skip(from) {
@@ -116,8 +116,8 @@ impl Rewriter<'_> {
         last
     }
 
-    /// Consumes an expression and the assignments before it. The value of a statement is discarded, so it cannot be a
-    /// comparison with `=`.
+    /// Consumes an expression and the assignments before it. The value of a statement is discarded, so `=` in a
+    /// statement is never a comparison.
     fn element(&mut self, is_statement: bool) -> Rewritten {
         let mut element = Fragment { precedence: Precedence::Assignment, ..Fragment::default() };
         if matches!(self.kind(self.at), None | Some(Kind::Comma | Kind::Semicolon | Kind::Close)) {
@@ -154,7 +154,7 @@ impl Rewriter<'_> {
             let at = self.at;
             let list = self.enclosed(ListRole::default())?;
             if self.written[at].name.is_empty() && operand.single(Kind::Name, self.text).is_some() {
-                // An index of a variable has the same tokens as in the standard scan.
+                // Emit the same tokens for an indexed variable as the standard scanner does.
                 operand.tokens[0].kind = Kind::Function;
                 operand.append(list.joined(), 0);
                 // `items[0].qty` is `items.qty[0]`.
@@ -179,7 +179,7 @@ impl Rewriter<'_> {
         if self.kind(self.at) == Some(Kind::Percent) { self.percentage(operand) } else { Ok(operand) }
     }
 
-    /// Consumes the `%` after `operand`, unless it is a remainder.
+    /// Consumes the `%` after `operand`, unless it is the remainder operator.
     fn percentage(&mut self, mut operand: Fragment) -> Rewritten {
         let at = self.at;
         let share = operand.single(Kind::Literal, self.text).and_then(|own| format!("{own}e-2").parse::<f64>().ok());
@@ -229,7 +229,7 @@ impl Rewriter<'_> {
                     );
                 }
             }
-            // `TRUE()` is the literal.
+            // Read the calls `TRUE()` and `FALSE()` as literals.
             Some(Kind::Literal) if source.starts_with(['T', 'F']) && self.is(at + 1, "(") && self.is(at + 2, ")") => {
                 self.at += 2;
             }

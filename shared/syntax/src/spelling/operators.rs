@@ -9,7 +9,7 @@ use crate::grammar;
 use crate::scan::{Kind, NULL};
 use quipu_spec::job::ColumnType;
 
-/// The infix operators that need only a template. `not` may precede those that compare.
+/// The infix operators that need only a template. `not` may precede the comparison operators.
 const WORDS: [(&str, Precedence, &str); 17] = [
     ("??", Precedence::Coalesce, "coalesce($1, $2)"),
     ("or", Precedence::Or, "$1 || $2"),
@@ -103,7 +103,7 @@ impl Rewriter<'_> {
             "&" | "||" => self.concatenation_or_logic(at, left, precedence),
             word => {
                 let mut right = self.above(precedence)?;
-                // Beside a wildcard, `||` builds the pattern.
+                // Next to the wildcard `'%'`, `||` concatenates the parts of the pattern.
                 let has_wildcard = self.source(self.at - 1) == "'%'" || self.source(self.at + 1) == "'%'";
                 if word.ends_with("like") && self.is(self.at, "||") && has_wildcard {
                     right = self.infix(right, Precedence::Concatenation)?;
@@ -137,7 +137,7 @@ impl Rewriter<'_> {
         self.fold(at, "$1 && $2", tests)
     }
 
-    /// Combines operands from the left with a template of two.
+    /// Folds `operands` from the left, with a template that has two operands.
     pub(super) fn fold(&mut self, at: usize, template: &str, operands: Vec<Fragment>) -> Rewritten {
         let mut operands = operands.into_iter();
         let first = operands.next().unwrap_or_default();
@@ -175,12 +175,12 @@ impl Rewriter<'_> {
         } else {
             self.cell(at, Conversion::Number, right)?
         };
-        // An int that is divided by the int 0 fails, as on a calculator.
+        // `÷` divides as floats. A literal divisor 0 is left to int division, which fails instead of giving infinity.
         let needs_float = self.is(at, "÷")
             && ![left.ty, right.ty].contains(&Some(ColumnType::Float))
             && right.single(Kind::Literal, self.text) != Some("0");
         let dividend = match self.kind(at) {
-            // `/` refuses a decimal.
+            // A variable may be a decimal, which `/` does not accept.
             Some(Kind::Slash) if self.is_spreadsheet && left.has(Kind::Name) => "float($1)",
             _ if needs_float => "$1 * 1.0",
             _ => "$1",
@@ -267,7 +267,7 @@ impl Rewriter<'_> {
         let template = match self.kind(at) {
             Some(Kind::Minus) => "-$1",
             Some(Kind::Not) => "!$1",
-            // Other languages increment with `++`.
+            // Do not read `++` as two plus signs, because other languages increment with it.
             Some(Kind::Plus) if self.kind(at.wrapping_sub(1)) != Some(Kind::Plus) => "$1",
             _ if self.is_negation() => {
                 self.advance();

@@ -13,7 +13,7 @@ use quipu_spec::evaluation::FormulaLimits;
 
 /// The stack bytes that one level of nesting may need in an unoptimised build.
 const LEVEL_BYTES: usize = 128 * 1024;
-/// The size of each further segment of the stack.
+/// The number of bytes by which the stack grows when it runs low.
 const SEGMENT_BYTES: usize = 1024 * 1024;
 
 pub(super) type Rewritten = Result<Fragment, FormulaError>;
@@ -28,7 +28,7 @@ pub(super) struct Rewriter<'a> {
     pub(super) at: usize,
     /// Whether the formula begins with `=`.
     pub(super) is_spreadsheet: bool,
-    /// Whether a later statement or step could read a variable, so that `name = ..` assigns.
+    /// Whether `name = ..` is an assignment, because a later statement or loop step could read the variable.
     pub(super) may_assign: bool,
     /// Whether an infinity or NaN is an error: after a leading `=`, and in the first argument of `IFERROR`.
     pub(super) is_guarded: bool,
@@ -136,7 +136,7 @@ impl<'a> Rewriter<'a> {
         is_next
     }
 
-    /// Consumes `word`, which the construct that begins at the token `owner` needs.
+    /// Consumes `word`, or fails with an error about the construct that starts at the token `owner`.
     pub(super) fn expect(&mut self, owner: usize, word: &str) -> Result<(), FormulaError> {
         if self.accept(word) {
             return Ok(());
@@ -163,7 +163,7 @@ impl<'a> Rewriter<'a> {
         remedies::for_operator(self.source(at)).map_or_else(String::new, |remedy| format!(": {remedy}"))
     }
 
-    /// Returns the error for a sign or word of another language that has no meaning here.
+    /// Returns the error for a symbol or keyword of another language that has no meaning here.
     pub(super) fn unsupported(&self, at: usize) -> FormulaError {
         let code = if is_sign(self.source(at)) { ErrorCode::UnexpectedCharacter } else { ErrorCode::MissingOperator };
         self.error(at, code, format!("{} cannot be used like this{}", self.shown(at), self.hint(at)))

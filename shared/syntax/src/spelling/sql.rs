@@ -113,7 +113,7 @@ impl Rewriter<'_> {
             && (self.vocabulary.function)(self.source(self.at)).is_none()
     }
 
-    /// Consumes `INTERVAL 7 DAY`, `INTERVAL '7' DAY` or `INTERVAL '7 days'`, and moves `start` by it.
+    /// Consumes `INTERVAL 7 DAY`, `INTERVAL '7' DAY` or `INTERVAL '7 days'`, and shifts the date `start` by it.
     pub(super) fn interval(&mut self, at: usize, start: Fragment, is_backwards: bool) -> Rewritten {
         let (word, amount) = (self.advance(), self.advance());
         let amount = self.source(amount).trim_matches('\'');

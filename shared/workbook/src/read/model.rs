@@ -123,7 +123,7 @@ impl BookReader<'_> {
     }
 }
 
-/// Returns the non-zero correlations of a matrix in CSV. Its rows may begin with the names too.
+/// Parses a correlation matrix in CSV, and returns its non-zero pairs. A first column of row labels is optional.
 fn matrix_pairs(text: &str) -> Option<Vec<Correlation>> {
     /// The maximum number of variables that a sample can correlate.
     const NAMES_MAX: usize = 64;

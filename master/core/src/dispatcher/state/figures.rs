@@ -41,8 +41,7 @@ impl DispatcherState {
 
     pub(super) fn measure_end(&self, id: JobId) {
         self.report(id, |figures, key| {
-            // The owner's totals stage finishes when the totals job's own shards finish, not when one of its stages
-            // does.
+            // A totals job may have stages of its own. Only its main shards finish its owner's totals stage.
             if key != StageKey::Totals || Stage::from_id(id).is_none() {
                 figures.finish(key);
             }

@@ -77,7 +77,7 @@ impl DispatcherState {
                 );
             }
             Err(error) => {
-                // Retry only when the disk has more free space than this failed try used.
+                // Retry only when the free disk space exceeds what this failed attempt had written.
                 let wanted = entry.results.drop_chunks() + DOCUMENT_CHUNK_BYTES as u64;
                 self.hold_or_fail(job, wanted, error);
             }

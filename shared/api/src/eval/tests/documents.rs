@@ -1,4 +1,4 @@
-//! Tests of formulas over the JSON that a service has at hand.
+//! Tests of formulas over nested JSON documents.
 
 use super::{check, read};
 use crate::eval::EvalSubject;
