@@ -129,7 +129,7 @@ mod tests {
     use quipu_spec::job::Reduction;
 
     #[test]
-    fn unstored_pass_restarts_the_rows_only_if_another_has_begun() {
+    fn unstored_state_resets_progress_only_if_a_later_pass_has_begun() {
         for (start, rows) in [(None, 9), (Some(Bytes::from_static(b"start")), 0)] {
             let reducers = JobReducers::One(Box::new(ReducerSet::new(&[Reduction::Count], &[], false).unwrap()));
             let mut stored = Recorded::default();

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_of_few_whole_numbers_has_a_bin() {
+    fn small_integer_range_gets_one_bin_per_value() {
         assert_eq!(histogram_bins([2.0, 2.0, 12.0, 12.0], true), Reduction::Histogram { lo: 1.5, hi: 12.5, bins: 11 });
     }
 

@@ -128,7 +128,7 @@ fn formula_compiled_for_nulls_agrees_with_the_tree_walker() {
 }
 
 #[tokio::test]
-async fn order_and_unread_variables_do_not_matter_to_the_cache() {
+async fn cache_key_ignores_variable_order_and_unread_variables() {
     let engine = engine();
     let unread: String = (0..100).map(|index| format!(r#""field_{index}":"text","#)).collect();
     for variables in [
@@ -145,7 +145,7 @@ async fn order_and_unread_variables_do_not_matter_to_the_cache() {
 }
 
 #[tokio::test]
-async fn variable_that_changes_a_formula_has_its_own_cache_entry() {
+async fn cache_key_includes_each_variable_that_affects_the_formula() {
     for (text, name) in [
         ("a // b", "b"),
         ("a + 2024", "2024"),
@@ -200,7 +200,7 @@ async fn compiled_formula_counts_against_the_size_of_the_cache() {
 }
 
 #[tokio::test]
-async fn only_the_pool_compiles() {
+async fn formulas_are_compiled_only_in_the_pool() {
     let engine = engine();
     for _ in 0..2 * COMPILED_FROM_ROWS {
         outcomes(&engine, r#"{"formula":"a + 1","variables":{"a":1}}"#).await;
@@ -245,7 +245,7 @@ async fn absent_variable_is_unknown_where_the_formula_needs_it() {
 }
 
 #[tokio::test]
-async fn each_part_of_the_policy_has_its_own_cache_entry() {
+async fn cache_key_includes_every_field_of_the_policy() {
     let shared = engine();
     for symbols in [
         json!({}),
@@ -264,7 +264,7 @@ async fn each_part_of_the_policy_has_its_own_cache_entry() {
 }
 
 #[tokio::test]
-async fn own_null_or_list_hides_shared_members() {
+async fn null_or_list_of_an_evaluation_shadows_shared_members() {
     let own = [json!({}), json!({"items": null}), json!({"items": []}), json!({"items": [{"sku": 1}]})];
     let evaluations = own.map(|own| json!({"formula": "sum(items.qty)", "variables": own}));
     let json = json!({"evaluations": evaluations, "variables": {"items": [{"qty": 5}]}}).to_string();

@@ -150,7 +150,7 @@ fn search(lo: f64, hi: f64, f: impl Fn(f64) -> f64) -> (f64, u64) {
 }
 
 #[test]
-fn search_finds_any_jump_within_its_bound() {
+fn root_search_finds_any_jump_within_its_step_limit() {
     for jump in [-1e308, -1.0, 0.0, 5e-324, 1e-200, 0.3, f64::MAX] {
         assert_eq!(search(f64::MIN, f64::MAX, |x| if x < jump { -2.0 } else { 1.0 }).0, jump);
     }

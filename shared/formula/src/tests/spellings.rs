@@ -73,19 +73,19 @@ fn formatting_prints_the_standard_spelling() {
 }
 
 #[test]
-fn variables_hide_spellings() {
+fn variables_shadow_other_spellings() {
     assert_section("variables", |line| (run(&line[0], &line[1]).map(|(found, _)| found), Ok(value(&line[2]))));
 }
 
 #[test]
-fn defined_functions_hide_spellings() {
+fn user_defined_functions_shadow_other_spellings() {
     let definitions = ["not(x) = x + 1", "power(x, y) = x - y", "ABS(x) = 100"].map(String::from);
     let found = run_defining("not(1) + power(9, 2) + ABS(1) + 2 ** 0", "", &definitions);
     assert_eq!(found.unwrap().0, Scalar::Float(110.0));
 }
 
 #[test]
-fn every_function_has_any_letter_case() {
+fn function_names_are_case_insensitive() {
     // `LEN` counts characters.
     for info in crate::FUNCTIONS.iter().filter(|info| info.name != "len") {
         let name = format!("{}(", info.name.rsplit("::").next().unwrap());

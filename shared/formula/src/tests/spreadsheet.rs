@@ -114,7 +114,7 @@ fn arguments_out_of_range_fail() {
 }
 
 #[test]
-fn definitions_and_variables_may_have_the_names_of_these_functions() {
+fn definitions_and_variables_may_shadow_spreadsheet_functions() {
     let names =
         "roundup rounddown mround ceiling pmt pv fv npv irr eomonth unix_time from_unix_time any all map indexes";
     let limits = FormulaLimits::default();

@@ -46,7 +46,7 @@ const FAILING: [(&str, &str); 12] = [
 ];
 
 #[test]
-fn call_that_every_row_reaches_is_refused() {
+fn unconditional_call_with_wrong_types_is_refused() {
     for (call, message) in FAILING {
         let (formula, symbols) = parse(&format!("coalesce({call}, 0)"), false);
         let errors = formula.errors(&symbols, 9);
@@ -55,7 +55,7 @@ fn call_that_every_row_reaches_is_refused() {
 }
 
 #[test]
-fn call_in_a_branch_runs_with_a_warning() {
+fn call_with_wrong_types_in_a_branch_gives_a_warning() {
     for (call, _) in FAILING {
         let text = format!("if(q > 0, 1, {call})");
         assert_eq!(run(&text, false), Ok(Scalar::Int(1)), "{call}");
@@ -65,7 +65,7 @@ fn call_in_a_branch_runs_with_a_warning() {
 }
 
 #[test]
-fn check_of_every_branch_refuses_the_call() {
+fn checking_every_branch_refuses_a_call_with_wrong_types() {
     for (call, message) in FAILING {
         let (formula, symbols) = parse(&format!("if(q > 0, 1, {call})"), false);
         let error = formula.check(&Symbols { checks_every_branch: true, ..symbols }).unwrap_err();
@@ -99,7 +99,7 @@ fn assumed_type_is_not_checked_against_a_signature() {
 }
 
 #[test]
-fn elements_have_the_type_that_they_share() {
+fn element_of_a_homogeneous_tuple_has_a_known_type() {
     for text in ["q * element((1.5, 2.5), q % 2)", "element(xs, 0)", "max(xs)"] {
         let (formula, symbols) = parse(text, false);
         assert_eq!(formula.value_type(&symbols), FormulaType::One(ColumnType::Float), "{text}");
@@ -115,7 +115,7 @@ fn int_counts_as_a_float_result() {
 }
 
 #[test]
-fn profile_requires_the_result_type_of_every_branch() {
+fn end_user_profile_checks_the_result_type_of_every_branch() {
     for end_user in [false, true] {
         let (formula, symbols) = parse("if(q > 10, true, name)", end_user);
         assert_eq!(formula.check_result(&symbols, ColumnType::Boolean).is_err(), end_user);
@@ -123,7 +123,7 @@ fn profile_requires_the_result_type_of_every_branch() {
 }
 
 #[test]
-fn profile_refuses_what_otherwise_runs() {
+fn end_user_profile_refuses_otherwise_valid_formulas() {
     use ErrorCode::{DivisionByZero, FormulaWarning, SyntaxNotAllowed, WrongType};
     for (texts, code) in [
         (&["q = 5", "q += 1", "1; 2", "sqrt 4"][..], SyntaxNotAllowed),
@@ -139,7 +139,7 @@ fn profile_refuses_what_otherwise_runs() {
 }
 
 #[test]
-fn profile_overrides_int_division() {
+fn end_user_profile_overrides_int_division() {
     let policy = SymbolPolicy { end_user: true, division: Some(Division::Int), ..SymbolPolicy::default() };
     let limits = FormulaLimits::default();
     let formula = Formula::parse_with("7 / 2", &limits, &Definitions::from_policy(&policy, &limits, &[]).unwrap());
@@ -147,7 +147,7 @@ fn profile_overrides_int_division() {
 }
 
 #[test]
-fn profile_divides_as_floats() {
+fn end_user_profile_divides_as_floats() {
     for text in ["q / 2", "try(q / p, 3.5)", "if(p == 0, 3.5, q / p)", "share(q + 0, 2)", "coalesce(null / 0, 3.5)"] {
         assert_eq!(run(text, true), Ok(Scalar::Float(3.5)), "{text}");
     }

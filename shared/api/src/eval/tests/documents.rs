@@ -39,7 +39,7 @@ fn assert_values(declarations: &str, cases: &[(&str, &str, &str)]) {
 }
 
 #[test]
-fn tagged_values_take_what_clients_write() {
+fn tagged_values_accept_common_client_encodings() {
     assert_values(
         "",
         &[
@@ -103,7 +103,7 @@ fn declared_decimals_keep_all_digits() {
 }
 
 #[test]
-fn numbers_in_lists_follow_the_request() {
+fn numbers_option_applies_to_undeclared_lists() {
     assert_values(r#","numbers":"float""#, &[("sum(v) / 2", "[3,4]", "3.5")]);
     assert_values(r#","numbers":"float","types":{"v":"list(int)"}"#, &[("sum(v) / 2", "[3,4]", "3")]);
 }
@@ -129,13 +129,13 @@ fn absent_declared_variable_is_null() {
 }
 
 #[test]
-fn unread_members_are_skipped_beside_an_absent_one() {
+fn absent_declared_member_does_not_prevent_skipping_unread_members() {
     let request = read(r#"{"formula":"v.a + v.b","variables":{"v":{"a":1,"c":2}},"types":{"v.b":"int"}}"#).unwrap();
     assert_eq!(request.variables.0, [("v.a".to_owned(), Scalar::Int(1)), ("v.b".to_owned(), Scalar::Empty)]);
 }
 
 #[test]
-fn empty_list_and_null_have_every_member() {
+fn any_member_can_be_read_from_an_empty_list_or_null() {
     assert_values(
         "",
         &[
@@ -156,7 +156,7 @@ fn column_may_hold_objects() {
 }
 
 #[test]
-fn name_with_brackets_hides_an_index() {
+fn variable_with_brackets_in_its_name_shadows_an_index() {
     assert_eq!(rows("a[0]", r#""variables":{"a":[1],"a[0]":2}"#), ["2"]);
 }
 
@@ -201,7 +201,7 @@ fn check_knows_a_variable_with_the_name_of_a_constant() {
 }
 
 #[test]
-fn declared_object_is_not_absent() {
+fn declared_variable_that_is_an_object_is_not_null() {
     let any = r#","symbols":{"vars_only":[["v",null]]}"#;
     assert_values(any, &[("is_null(v)", r#"{"code":"X"}"#, "false"), ("is_null(v)", "{}", "false")]);
     assert_eq!(rows("is_null(v)", &format!(r#""columns":{{"v":[{{}},null]}}{any}"#)), ["false", "true"]);
@@ -210,7 +210,7 @@ fn declared_object_is_not_absent() {
 }
 
 #[test]
-fn deep_members_with_the_names_of_types_are_refused() {
+fn deeply_nested_type_tags_are_refused() {
     let value = format!("{}1{}", r#"{"date":"#.repeat(20), "}".repeat(20));
     let error = read(&format!(r#"{{"formula":"v.date","variables":{{"v":{value}}}}}"#)).unwrap_err();
     assert!(error.contains("nested too deeply"), "{error}");
