@@ -85,7 +85,7 @@ impl Recorded {
         self.reducers.as_ref().map_or(0, JobReducers::pass)
     }
 
-    /// Takes over the partials of a first pass that the store does not have, or the further pass that they have led to.
+    /// Takes over the state in `earlier` that is not in the store: the first pass's partials, or the pass after it.
     pub fn take_unstored(&mut self, earlier: &mut Self) {
         match (earlier.reducers.take(), earlier.start.take()) {
             (Some(reducers), Some(start)) => self.begin_pass(reducers, start),
@@ -129,7 +129,7 @@ mod tests {
     use quipu_spec::job::Reduction;
 
     #[test]
-    fn unstored_pass_restarts_the_rows_only_if_another_has_begun() {
+    fn unstored_state_resets_progress_only_if_a_later_pass_has_begun() {
         for (start, rows) in [(None, 9), (Some(Bytes::from_static(b"start")), 0)] {
             let reducers = JobReducers::One(Box::new(ReducerSet::new(&[Reduction::Count], &[], false).unwrap()));
             let mut stored = Recorded::default();
