@@ -144,7 +144,8 @@ pub fn omitted_rows_warning(job: &JobSpec, output: &[u8]) -> Option<String> {
     let failed = document["failed"].as_u64().filter(|&failed| failed > 0)?;
     let names: Vec<&str> = job.aggregates.iter().filter_map(|total| total.name.as_deref()).collect();
     let rows = if failed == 1 { "row" } else { "rows" };
-    Some(format!("{failed} {rows} with an error did not count in {:.200}", names.join(" or ")))
+    let which = if names.len() > 1 { "one or more of " } else { "" };
+    Some(format!("{failed} {rows} with an error did not count in {which}{:.200}", names.join(", ")))
 }
 
 /// Returns the type of a total, given the `result` type of its reduction. The two differ only for the sum of a string
