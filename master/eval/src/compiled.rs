@@ -101,7 +101,9 @@ impl CompiledFormula {
                 Scalar::Empty => ValueRef::Null,
                 Scalar::String(_) | Scalar::Tuple(_) => return None,
             };
-            self.program.set(registers, read, value).then_some(())?;
+            if !self.program.set(registers, read, value) {
+                return None;
+            }
         }
         self.program.run(registers)
     }

@@ -300,7 +300,9 @@ impl<'a> Turn<'a> {
         let mut block = None;
         if let Some(compiled) = compiled.filter(|compiled| compiled.runs_blocks()) {
             // Failing rows make a block far slower than estimated, so the caller's thread runs at most one block.
-            (self.inline.is_none() || rows.end == self.request.evaluations()).then_some(())?;
+            if self.inline.is_some() && rows.end != self.request.evaluations() {
+                return None;
+            }
             self.spend(compiled.block_row_ns * rows.len() as f64)?;
             self.unclocked_ns = f64::INFINITY;
             block = compiled.block(&binding.variables, rows.clone());
@@ -414,7 +416,9 @@ impl<'a> Turn<'a> {
     /// Decides whether this turn evaluates `rows` rows of a formula, and compiles the formula if it is used often.
     fn admit(&mut self, binding: &Binding<'_>, rows: usize) -> Option<()> {
         let prepared = &binding.prepared;
-        (self.inline.is_none() || prepared.is_bounded).then_some(())?;
+        if self.inline.is_some() && !prepared.is_bounded {
+            return None;
+        }
         if prepared.count_rows(rows) {
             // Constant folding may use a formula's whole fuel limit, so compile only in the pool.
             self.spend(f64::INFINITY)?;
@@ -462,7 +466,9 @@ impl<'a> Turn<'a> {
                 value => value,
             }
         } else {
-            binding.prepared.formula.is_compiled(self.request.namespace.as_str(), COMPILER_TIMEOUT).then_some(())?;
+            if !binding.prepared.formula.is_compiled(self.request.namespace.as_str(), COMPILER_TIMEOUT) {
+                return None;
+            }
             binding.walk(row, limits)
         };
         Some(value.map_err(|error| EvalFailure::from(&error)))

@@ -142,7 +142,7 @@ impl NameTable {
     }
 
     /// Records that a variable is a list, so that brackets after its name are an index.
-    pub fn add_list(&mut self, name: &str) {
+    pub(crate) fn add_list(&mut self, name: &str) {
         self.lists.insert(name.to_owned());
     }
 

@@ -179,7 +179,9 @@ impl DecimalSums {
             let most = u128::from(count) << 64;
             *scale <= DIGITS_MAX && *low >= 0 && low.unsigned_abs() <= most && high.unsigned_abs() <= most
         };
-        (is_sorted && sums.iter().all(fits)).then_some(())?;
+        if !is_sorted || !sums.iter().all(fits) {
+            return None;
+        }
         let mut all = Self { count, ..Self::default() };
         sums.iter().for_each(|(scale, low, high)| all.add(*scale, Halves { low: *low, high: *high }));
         Some(all)

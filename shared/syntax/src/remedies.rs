@@ -126,7 +126,7 @@ fn find(remedies: Remedies, matches: &dyn Fn(&str) -> bool) -> Option<String> {
 }
 
 /// Returns the remedy for an operator symbol or keyword.
-pub fn for_operator(word: &str) -> Option<String> {
+pub(crate) fn for_operator(word: &str) -> Option<String> {
     find(OPERATORS, &|own| own.eq_ignore_ascii_case(word))
 }
 

@@ -85,7 +85,7 @@ pub enum Kind {
 
 impl Kind {
     /// Whether a value can begin with this token.
-    pub fn begins_value(self) -> bool {
+    pub(crate) fn begins_value(self) -> bool {
         matches!(self, Self::Name | Self::Target | Self::Function | Self::Literal | Self::Text | Self::Open)
     }
 

@@ -113,7 +113,9 @@ impl EvalRequest {
             }?;
             has_more = cursor.has_more(b'}')?;
         }
-        (cursor.peek() == END).then_some(())?;
+        if cursor.peek() != END {
+            return None;
+        }
         let body = EvalBody {
             formula: formula.map(String::from),
             columns,

@@ -112,7 +112,9 @@ impl<'j> BodyCursor<'j> {
     /// Reads a string if it has no escapes.
     #[inline]
     fn unescaped(&mut self) -> Option<&'j str> {
-        (self.peek() == b'"').then_some(())?;
+        if self.peek() != b'"' {
+            return None;
+        }
         let rest = &self.text[self.at + 1..];
         let (text, after) = rest.split_at(rest.bytes().position(|byte| matches!(byte, b'"' | b'\\' | ..b' '))?);
         after.starts_with('"').then(|| self.at += text.len() + 2)?;
@@ -145,12 +147,16 @@ impl<'j> BodyCursor<'j> {
         }
         if self.take(b'.') {
             places = self.digits(&mut units);
-            (places > 0).then_some(())?;
+            if places == 0 {
+                return None;
+            }
         }
         if matches!(self.byte(), b'e' | b'E') {
             self.at += 1;
             self.at += usize::from(matches!(self.byte(), b'+' | b'-'));
-            (self.digits(&mut 0) > 0).then_some(())?;
+            if self.digits(&mut 0) == 0 {
+                return None;
+            }
         } else if whole + places <= POWERS_OF_TEN.len() && !(is_negative && units == 0) {
             let units = if is_negative { -units } else { units };
             let float = || JsonNumber::Float(units as f64 / POWERS_OF_TEN[places]);

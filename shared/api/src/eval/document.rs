@@ -29,7 +29,7 @@ pub(super) enum JsonNode<'j> {
 pub(super) struct JsonObject<'j> {
     pub(super) members: Members<'j>,
     /// If the only member has the name of a type: the tagged value, or why it is invalid.
-    pub(super) tagged: Option<Result<Scalar, String>>,
+    pub(super) tagged: Option<serde_json::Result<Scalar>>,
 }
 
 /// A parsed object of values. It records which of its parts could be parsed differently for other formulas or types.
@@ -260,7 +260,7 @@ fn exact_number(text: &str) -> Scalar {
 }
 
 /// Reads `object`, which is `{tag: json}`, as a tagged value. Returns `None` if it is clearly not meant as one.
-fn tagged(tag: &str, json: &str, object: &str) -> Option<Result<Scalar, String>> {
+fn tagged(tag: &str, json: &str, object: &str) -> Option<serde_json::Result<Scalar>> {
     let text = json.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
     let direct = match (tag, text) {
         ("date" | "timestamp", None) => return None,
@@ -270,9 +270,5 @@ fn tagged(tag: &str, json: &str, object: &str) -> Option<Result<Scalar, String>>
         ("timestamp", Some(text)) => parse_timestamp(text.as_bytes()).map(Scalar::Timestamp),
         _ => None,
     };
-    // Strip the error's position, which is relative to `object` and not to the request.
-    let reason = |error: serde_json::Error| {
-        error.to_string().trim_end_matches(&format!(" at line {} column {}", error.line(), error.column())).to_owned()
-    };
-    Some(direct.map_or_else(|| serde_json::from_str(object).map_err(reason), Ok))
+    Some(direct.map_or_else(|| serde_json::from_str(object), Ok))
 }

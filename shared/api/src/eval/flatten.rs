@@ -271,12 +271,15 @@ impl Flattener<'_, '_> {
     fn tagged_value(
         &self,
         name: &str,
-        tagged: Option<&Result<Scalar, String>>,
+        tagged: Option<&serde_json::Result<Scalar>>,
     ) -> Result<Option<Scalar>, EvalRequestError> {
         match tagged {
             Some(Ok(value)) => Ok(Some(value.clone())),
-            Some(Err(reason)) if self.mentions.paths().contains(name) => {
-                Err(EvalRequestError::Tagged { name: name.to_owned(), reason: reason.clone() })
+            Some(Err(error)) if self.mentions.paths().contains(name) => {
+                // Omit the position, which is relative to the object and not to the request.
+                let position = format!(" at line {} column {}", error.line(), error.column());
+                let reason = error.to_string().trim_end_matches(&position).to_owned();
+                Err(EvalRequestError::Tagged { name: name.to_owned(), reason })
             }
             _ => Ok(None),
         }

@@ -50,7 +50,9 @@ impl AbsentMembers<'_> {
             let shared = shared.get(path).and_then(|values| values.first());
             let hides =
                 |own: &Scalar| matches!((own, shared), (Scalar::Empty, _) | (Scalar::Tuple(_), Some(Scalar::Tuple(_))));
-            (shared.is_none() || parents.iter().all(hides)).then_some(())?;
+            if shared.is_some() && !parents.iter().all(hides) {
+                return None;
+            }
             let is_declared = shared.is_some() || self.declared.contains(path);
             let mut admits = |value: &Scalar| {
                 self.values_left = self.values_left.saturating_sub(1);

@@ -146,7 +146,9 @@ fn to_texts(kernel: TextKernel, arguments: Arguments<'_>, rows: &mut CallRows<'_
                 while !from.is_empty()
                     && let Some(at) = find(rest)
                 {
-                    (buffer.len() - start <= bytes_max).then_some(())?;
+                    if buffer.len() - start > bytes_max {
+                        return None;
+                    }
                     buffer.push_str(&rest[..at]);
                     buffer.push_str(to.at(row));
                     rest = &rest[at + from.len()..];
