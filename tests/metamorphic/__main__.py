@@ -20,6 +20,7 @@ from .options import ALWAYS, COMMANDS, EXEMPT, Job, formats, jobs_of, options_in
 from .properties import PROPERTIES, Property, strict
 from .refusals import CASES, refusals
 from .running import EXIT_DATA, EXIT_USAGE, Product, Trial, Violation, product, require
+from .totals import TOTALS, failed_totals
 from .uncertainty import SAMPLES, error_bars, error_fronts
 
 REPORTS_MAX = 3
@@ -126,7 +127,7 @@ def cases(
             for name in (f"{seed}/{check.__name__}/{n}" for n in range(number)):
                 yield name, partial(check_case, tested, check, name)
     if only_fronts != []:
-        for compare, number in ((refusals, len(CASES)), (error_fronts, SAMPLES)):
+        for compare, number in ((refusals, len(CASES)), (error_fronts, SAMPLES), (failed_totals, len(TOTALS))):
             compared = update_wrapper(partial(compare, names=only_fronts or FRONTS), compare)
             for name in (f"{seed}/{compare.__name__}/{n}" for n in range(number)):
                 yield name, partial(check_case, tested, compared, name)
