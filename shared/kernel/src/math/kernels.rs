@@ -69,13 +69,13 @@ macro_rules! plain2 {
 /// Defines two-argument kernels that are computed from the exact remainder `x % y`. Processors have no instruction for
 /// that remainder.
 macro_rules! with_remainder {
-    ($($name:ident = $function:path),+ $(,)?) => {$(
+    ($($name:ident = $function:path, near: $near:path),+ $(,)?) => {$(
         pub(super) struct $name;
 
         impl Kernel2 for $name {
             #[inline(always)]
             fn fast(x: f64, y: f64) -> f64 {
-                $function(x, y, round::near_remainder(x, y))
+                $near(x, y)
             }
 
             #[inline(always)]
@@ -135,7 +135,11 @@ plain2!(
     RoundEven = round::half_even,
 );
 
-with_remainder!(Rem = round::remainder, Mod = round::modulo, FloorDiv = round::floor_div);
+with_remainder!(
+    Rem = round::remainder, near: round::near_remainder,
+    Mod = round::modulo, near: round::near_modulo,
+    FloorDiv = round::floor_div, near: round::near_floor_div,
+);
 
 pub(super) struct Pow;
 

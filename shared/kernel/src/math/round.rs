@@ -1,6 +1,6 @@
 //! Rounding to decimal places, and floor division.
 
-use super::parts::{Pair, canonicalize_nan, select};
+use super::parts::{canonicalize_nan, flip_sign, halves, select, sign_bit};
 
 /// The maximum number of decimal places, before or after the point, that a float can be rounded to. Powers of ten up to
 /// 10^22 are exact as floats.
@@ -11,7 +11,7 @@ pub(crate) const FLOAT_POWERS_OF_TEN: [f64; PLACES_MAX as usize + 1] = [
 ];
 /// 2^52. Every float of at least this magnitude is an integer.
 const INTEGERS: f64 = 4_503_599_627_370_496.0;
-/// 2^25. [`Pair::product`] is exact if one factor is an integer up to this value.
+/// 2^25. The product of an integer up to this value and either of the [`halves`] of a float is exact.
 const QUOTIENT_MAX: f64 = 33_554_432.0;
 
 /// Rounds `x` to `places` digits after the decimal point, or before the point if `places` is negative. `x` is treated
@@ -43,7 +43,7 @@ pub(super) fn half_even(x: f64, places: f64) -> f64 {
     select(places.is_nan(), f64::NAN, to_places(x, places, |whole| (whole * 0.5).floor() != whole * 0.5))
 }
 
-/// Returns whether [`near_remainder`] is valid: the quotient is small, and no partial product overflows or underflows.
+/// Returns whether the `near_` functions are valid: the quotient is small, and no product overflows or underflows.
 #[inline(always)]
 pub(super) fn are_near(x: f64, y: f64) -> bool {
     (y.abs() > 1e-100) & (y.abs() < 1e100) & (x.abs() < y.abs() * QUOTIENT_MAX)
@@ -53,9 +53,29 @@ pub(super) fn are_near(x: f64, y: f64) -> bool {
 /// subtracting the exact product of that quotient and `y` from `x` gives a value that a float represents exactly.
 #[inline(always)]
 pub(super) fn near_remainder(x: f64, y: f64) -> f64 {
-    let taken = Pair::product((x / y).abs().floor(), y.abs());
-    let rest = (x.abs() - taken.hi) - taken.lo;
-    select(rest < 0.0, rest + y.abs(), rest).copysign(x)
+    let rest = minus_multiple(x.abs(), (x.abs() / y.abs()).floor(), y.abs());
+    (rest + select(rest < 0.0, y.abs(), 0.0)).copysign(x)
+}
+
+/// Computes [`modulo`]. The truncated quotient leaves an exact remainder of either sign, so only the last sum rounds.
+#[inline(always)]
+pub(super) fn near_modulo(x: f64, y: f64) -> f64 {
+    let rest = minus_multiple(flip_sign(x, sign_bit(y)), (x / y).trunc(), y.abs());
+    flip_sign(rest + select(rest < 0.0, y.abs(), 0.0), sign_bit(y))
+}
+
+/// Computes [`floor_div`] with one division.
+#[inline(always)]
+pub(super) fn near_floor_div(x: f64, y: f64) -> f64 {
+    let whole = (x / y).trunc();
+    whole - select(minus_multiple(flip_sign(x, sign_bit(y)), whole, y.abs()) < 0.0, 1.0, 0.0)
+}
+
+/// Returns x - whole * y exactly, where `whole` is the truncated float quotient of `x` and `y`.
+#[inline(always)]
+fn minus_multiple(x: f64, whole: f64, y: f64) -> f64 {
+    let (upper, lower) = halves(y);
+    (x - whole * upper) - whole * lower
 }
 
 /// Returns the remainder with the sign of `x`. The caller has already computed it as `rest`.
@@ -88,6 +108,7 @@ pub(super) fn floor_div(x: f64, y: f64, rest: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::{PLACES_MAX, half_away, half_even};
+    use crate::math::Function2::{FloorDiv, Mod};
     use proptest::prelude::{any, prop_assert_eq, proptest};
 
     /// Rounds the decimal digits that `x` prints as.
@@ -121,6 +142,24 @@ mod tests {
                 for x in [multiple, multiple.next_down(), -multiple.next_up(), multiple * 0.7, -0.0] {
                     let found = if super::are_near(x, y) { super::near_remainder(x, -y) } else { x % y };
                     prop_assert_eq!(found.to_bits(), (x % y).to_bits(), "{} % {}", x, y);
+                }
+            }
+        }
+
+        #[test]
+        fn fast_floored_division_is_bit_identical_to_its_definition(
+            y in 0.5_f64..1.0,
+            scale in -340..340,
+            times in any::<u64>(),
+        ) {
+            for y in [y, -y, 1.0, -3.0, 1_f64.next_down(), 1_f64.next_up()].map(|y| y * 2_f64.powi(scale)) {
+                for multiple in (37..64).map(|shift| (times >> shift) as f64 * y) {
+                    let sizes = [multiple, multiple.next_down(), multiple.next_up(), multiple * 0.7, multiple * 1e-17];
+                    for x in sizes.into_iter().flat_map(|x| [x, -x]) {
+                        let found = [Mod, FloorDiv].map(|function| function.apply(x, y).to_bits());
+                        let defined = [super::modulo(x, y, x % y), super::floor_div(x, y, x % y)];
+                        prop_assert_eq!(found, defined.map(f64::to_bits), "{} by {}", x, y);
+                    }
                 }
             }
         }
