@@ -11,7 +11,7 @@ import quipu
 SHAPES = [(1,), (7,), (9001,), (3001, 3), (3, 3001), (70, 601), (130, 90), (17, 1, 40, 23), (3, 2, 5, 4, 7, 6)]
 FLOATS = ["f8", "f8", "f4", ">f8", ">f4"]
 DTYPES = [*FLOATS, "i8", "i4", "i2", "i1", "u1", "u2", "u4", "u8", ">i2", ">i8"]
-# A formula is compiled for a layout after this many elements.
+# A formula is compiled for a layout after at most this many elements.
 COMPILED_ELEMENTS = 2**16
 
 
@@ -82,6 +82,15 @@ OVERLAPS = {
     "reversed stencil": lambda m: (m[::-1][2:], m[::-1][:-2], m[::-1][1:-1]),
     "next element": lambda m: (m.ravel()[2:], m.ravel()[:-2], m.ravel()[1:-1]),
     "far": lambda m: (m[18:], m[:-18], m[9:-9]),
+    "behind by one element": lambda m: (m.ravel()[1:], m.ravel()[:-1], m.ravel()[:-1]),
+    "behind by 15 and 16 elements": lambda m: (m.ravel()[15:-15], m.ravel()[16:-14], m.ravel()[:-30]),
+    "behind by 16 elements": lambda m: (m.ravel()[16:-15], m.ravel()[31:], m.ravel()[:-31]),
+    "behind, sliced": lambda m: (m[1:, :-3], m[:-1, 3:], m[:-1, :-3]),
+    "behind, with short rows": lambda m: [m.reshape(-1, 100)[:, at : at + 97] for at in (3, 1, 0)],
+    "behind, with a step": lambda m: (m[1:, ::2], m[:-1, 1::2], m[:-1, ::2]),
+    "behind, reversed": lambda m: (m[1:][::-1], m[1:][::-1], m[:-1][::-1]),
+    "behind, beside a transposed input": lambda m: (m[1:, :-1], m.copy().T[1:, 1:], m[:-1, 1:]),
+    "far behind": lambda m: (m[18:], m[9:-9], m[:-18]),
     "interleaved": lambda m: (m[:, ::2], m[:, 1::2], m[:, 1::2]),
     "transposed": lambda m: (m.T, m, m),
     "shifted beside a transposed input": lambda m: (m[:-1], m.copy().T[1:], m[1:]),
@@ -180,7 +189,7 @@ def test_out_without_a_mask_refuses_nulls():
 
 
 @pytest.mark.parametrize("rows", [1, 12_000])
-@pytest.mark.parametrize("nans", [slice(0), slice(None, None, 7), slice(-1, None)])
+@pytest.mark.parametrize("nans", [slice(0), slice(1), slice(None, None, 7), slice(-1, None)])
 @pytest.mark.parametrize(
     "text",
     [

@@ -202,8 +202,18 @@ impl<'a> TiledArray<'a> {
     }
 
     /// Returns whether each element has the memory of the same element of `other`.
-    pub(crate) fn is_same_view(&self, other: &Self) -> bool {
+    fn is_same_view(&self, other: &Self) -> bool {
         self.array.addresses() == other.array.addresses() && self.strides == other.strides
+    }
+
+    /// Returns whether no element of this writable array shares memory with a later element of `input`.
+    pub(crate) fn trails(&self, input: &Self, tiling: &Tiling<'_>) -> bool {
+        if !self.array.may_overlap(input.array) || self.is_same_view(input) {
+            return true;
+        }
+        let ascends = self.strides[0] > 0 && self.strides.is_sorted() && tiling.is_sequential();
+        let is_shifted = self.strides == input.strides && self.dtype().size() == input.dtype().size();
+        ascends && is_shifted && self.array.addresses().start < input.array.addresses().start
     }
 
     /// Returns an upper bound on the distance between the numbers of a tile of this writable array and a tile of `input`

@@ -175,6 +175,11 @@ impl<'a> Tiling<'a> {
         tile
     }
 
+    /// Returns whether each tile has consecutive elements of the loop order.
+    pub(super) fn is_sequential(&self) -> bool {
+        self.axes.iter().skip_while(|axis| axis.extent == axis.len).skip(1).all(|axis| axis.extent == 1)
+    }
+
     pub(crate) fn run_rows(&self, tile: &ArrayTile) -> usize {
         tile.extents[..self.run_axes].iter().product()
     }

@@ -156,6 +156,8 @@ struct ArrayCall<'a> {
     out: TiledArray<'a>,
     /// The greatest [`TiledArray::overlap_distance`] of an input.
     overlap: Option<usize>,
+    /// Whether `out` [trails](TiledArray::trails) every input, so that a tile never waits for a later one.
+    trails: bool,
     nulls: NullHandling<'a>,
     tolerates_errors: bool,
     outcome: Mutex<CallOutcome>,
@@ -215,6 +217,7 @@ pub(super) fn evaluate<'py>(
         program,
         tiling: &tiling,
         fused: FusedCall::new(program, &tiling, &inputs, &out),
+        trails: inputs.iter().filter_map(|(_, input)| input.as_ref()).all(|input| out.trails(input, &tiling)),
         inputs,
         out,
         overlap,
@@ -231,7 +234,10 @@ pub(super) fn evaluate<'py>(
     let mut mask = None;
     if !postponed.is_empty() {
         let mask = mask.insert(arrays::empty(py, &order, Dtype::Bool)?);
-        mask.call_method1("fill", (false,))?;
+        // Each postponed tile writes its part of the mask.
+        if postponed.iter().map(Range::len).sum::<usize>() < tiling.count() {
+            mask.call_method1("fill", (false,))?;
+        }
         mask_array = BorrowedArray::from_python(mask).expect("a new array can be borrowed");
         call.nulls = NullHandling::Mask(tiled(&mask_array));
         run(&call, &mut postponed.into_iter())?;
@@ -260,7 +266,8 @@ impl ArrayCall<'_> {
             if last_needed.is_some_and(|row| self.tiling.row(&tile, 0) > row) {
                 break;
             }
-            let dtype = match self.evaluate_tile(&tile, scratch) {
+            let may_write = distance == 0 || (self.trails && index >= tiles.start + distance);
+            let dtype = match self.evaluate_tile(&tile, may_write, scratch) {
                 Ok(TileResults::Written) => continue,
                 Ok(TileResults::Buffered(dtype)) => dtype,
                 Ok(TileResults::Postponed) => {
@@ -272,8 +279,8 @@ impl ArrayCall<'_> {
                     return false;
                 }
             };
-            if distance == 0 {
-                // SAFETY: only this tile of the inputs shares its memory, and it has been read.
+            if may_write {
+                // SAFETY: only this tile and earlier ones of this morsel share its memory, and they have been read.
                 unsafe { self.write(&tile, dtype, &mut scratch.results, &mut scratch.spare) };
                 continue;
             }
@@ -302,35 +309,51 @@ impl ArrayCall<'_> {
     }
 
     /// Records the nulls of a tile. Returns false if it must be postponed.
-    fn record_nulls(&self, tile: &ArrayTile, flags: &[u8], spare: &mut Vec<u64>) -> bool {
-        if flags.iter().fold(0, |any, flag| any | flag) != 0 {
-            match &self.nulls {
-                NullHandling::Nan => {}
-                NullHandling::Refuse => lock(&self.outcome).has_refused_nulls = true,
-                NullHandling::Postpone => return false,
-                NullHandling::Mask(mask) => {
-                    // SAFETY: the mask is a new array, and no other morsel has this tile.
-                    unsafe { mask.write(tile, Dtype::Bool, flags, spare) };
-                }
+    fn record_nulls(&self, tile: &ArrayTile, flags: &mut Vec<u8>, spare: &mut Vec<u64>) -> bool {
+        match &self.nulls {
+            NullHandling::Nan => {}
+            NullHandling::Mask(mask) => {
+                flags.resize(tile.rows, 0);
+                // SAFETY: the mask is a new array, and no other morsel has this tile.
+                unsafe { mask.write(tile, Dtype::Bool, flags, spare) };
             }
+            _ if flags.iter().fold(0, |any, flag| any | flag) == 0 => {}
+            NullHandling::Refuse => lock(&self.outcome).has_refused_nulls = true,
+            NullHandling::Postpone => return false,
         }
         true
     }
 
-    /// Evaluates a tile of this thread's morsel, and records its nulls and failures.
-    fn evaluate_tile(&self, tile: &ArrayTile, scratch: &mut TileScratch) -> Result<TileResults, ServiceError> {
+    /// Evaluates a tile of this thread's morsel, and records its nulls and failures. `may_write` says that no other
+    /// tile still needs its memory in `out`.
+    fn evaluate_tile(
+        &self,
+        tile: &ArrayTile,
+        may_write: bool,
+        scratch: &mut TileScratch,
+    ) -> Result<TileResults, ServiceError> {
         let TileScratch { code, has_missed, inputs, results, mask, spare, .. } = scratch;
         mask.resize(if self.program.has_mask() { tile.rows } else { 0 }, 0);
         if let Some(fused) = &self.fused
             && !*has_missed
         {
-            let runs = fused.runs(self.tiling, tile, self.inputs.iter().zip(inputs), &self.out, results, mask);
-            // SAFETY: `fused` is made for these arrays, `out` is writable, and no other morsel has this tile.
+            let out = (fused.is_direct && may_write).then_some(&self.out);
+            let mask_in_place = match &self.nulls {
+                NullHandling::Mask(array) if !mask.is_empty() => array.in_place(tile),
+                _ => None,
+            };
+            // SAFETY: the mask is a new array, and no other morsel has this tile.
+            let flags = mask_in_place.map_or(&mut mask[..], |mut bytes| unsafe { bytes.as_mut() });
+            let runs = fused.runs(self.tiling, tile, self.inputs.iter().zip(inputs), out, results, flags);
+            // SAFETY: `fused` is made for these arrays, `out` is writable, and no other morsel has this tile. Only an
+            // overlap makes `may_write` false.
             let succeeded = runs.map(|runs| unsafe { runs.evaluate(code) });
             *has_missed = succeeded == Some(false);
             if succeeded == Some(true) {
-                let results = fused.buffered.map_or(TileResults::Written, TileResults::Buffered);
-                return Ok(if self.record_nulls(tile, mask, spare) { results } else { TileResults::Postponed });
+                if mask_in_place.is_none() && !self.record_nulls(tile, mask, spare) {
+                    return Ok(TileResults::Postponed);
+                }
+                return Ok(if out.is_some() { TileResults::Written } else { TileResults::Buffered(fused.dtype) });
             }
         }
         self.evaluate_widened(tile, scratch)

@@ -15,8 +15,10 @@ pub(super) struct FusedCall {
     code: Arc<StridedCode>,
     /// For each input, whether it is read in place.
     in_place: PerColumn<bool>,
-    /// The dtype of the results, if they go to a buffer and not to `out`.
-    pub(super) buffered: Option<Dtype>,
+    /// The dtype of the results.
+    pub(super) dtype: Dtype,
+    /// Whether the code can write to `out`. It can write to a buffer if not, or if `out` overlaps an input.
+    pub(super) is_direct: bool,
 }
 
 /// The elements of one input or result in one tile.
@@ -48,7 +50,7 @@ impl FusedCall {
         out: &TiledArray<'_>,
     ) -> Option<Self> {
         let (mut formats, mut in_place) = (PerColumn::new(), PerColumn::new());
-        let (mut overlaps, mut is_elementwise) = (false, true);
+        let (mut overlaps, mut trails) = (false, true);
         for (column, array) in inputs {
             let repeated = ElementFormat { stride: 0, ..column.dtype.format() };
             let format = array.as_ref().map_or(Some(repeated), |array| array.run_format(tiling));
@@ -58,29 +60,29 @@ impl FusedCall {
                 && out.overlap_distance(array, tiling).is_some()
             {
                 overlaps = true;
-                is_elementwise &= format.is_some() && out.is_same_view(array);
+                trails &= format.is_some() && out.trails(array, tiling);
             }
         }
         let dtype = Self::result_dtype(program, out.dtype());
         // With an overlap, only the code can say whether it needs a buffer, so `out` must have the format of one.
         let suits = |format: &ElementFormat| if overlaps { format.is_contiguous() } else { format.is_writable() };
-        let direct = if dtype == out.dtype() && is_elementwise { out.run_format(tiling).filter(suits) } else { None };
+        let direct = if dtype == out.dtype() && trails { out.run_format(tiling).filter(suits) } else { None };
         formats.push(direct.unwrap_or(dtype.format()));
         formats.extend(program.has_mask().then_some(Dtype::Bool.format()));
         let code = program.code(&formats, tiling.order.rows)?;
-        let is_buffered = direct.is_none() || (overlaps && !code.can_overwrite_input());
-        Some(Self { code, in_place, buffered: is_buffered.then_some(dtype) })
+        let is_direct = direct.is_some() && (!overlaps || code.can_overwrite_input());
+        Some(Self { code, in_place, dtype, is_direct })
     }
 
-    /// Copies the inputs that need it. `mask` is empty unless the program has one. Returns `None` if the tile's runs
-    /// are too short.
+    /// Copies the inputs that need it. Without `out`, the results go to `results`. `mask` is empty unless the program
+    /// has one. Returns `None` if the tile's runs are too short.
     #[inline]
     pub(super) fn runs<'a>(
         &'a self,
         tiling: &'a Tiling<'a>,
         tile: &'a ArrayTile,
         inputs: impl Iterator<Item = (&'a TileInput<'a>, &'a mut TileBuffer)>,
-        out: &'a TiledArray<'a>,
+        out: Option<&'a TiledArray<'a>>,
         results: &'a mut Vec<u64>,
         mask: &'a mut [u8],
     ) -> Option<TileRuns<'a>> {
@@ -97,9 +99,10 @@ impl FusedCall {
                 None => RunElements::Linear(column.bits.as_ptr().cast_mut().cast(), 0),
             });
         }
-        memory.push(match self.buffered.map(Dtype::size) {
-            Some(size) => RunElements::Linear(bytes_of(results, tile.rows * size).as_mut_ptr(), size),
-            None => RunElements::Array(out),
+        let size = self.dtype.size();
+        memory.push(match out {
+            None => RunElements::Linear(bytes_of(results, tile.rows * size).as_mut_ptr(), size),
+            Some(out) => RunElements::Array(out),
         });
         if !mask.is_empty() {
             memory.push(RunElements::Linear(mask[..tile.rows].as_mut_ptr(), 1));
@@ -112,8 +115,9 @@ impl TileRuns<'_> {
     /// Returns false if the tile must be evaluated in another way. Its inputs are then unchanged.
     ///
     /// # Safety
-    /// The tiling and the arrays must be those of [`FusedCall::new`]. `out` must be writable, no other thread may
-    /// access its tile, and none may write the tiles of the inputs.
+    /// The tiling and the arrays must be those of [`FusedCall::new`], and the destination one that
+    /// [`FusedCall::is_direct`] allows. `out` must be writable, no other thread may access its tile, and none may write
+    /// the tiles of the inputs.
     #[inline]
     pub(super) unsafe fn evaluate(self, scratch: &mut StridedScratch) -> bool {
         let rows = self.tiling.run_rows(self.tile);
@@ -128,7 +132,7 @@ impl TileRuns<'_> {
             }
             self.tiling.next_run(self.tile, &mut position);
             // SAFETY: `run_format` has checked the strides and the alignment of the arrays, and each buffer holds the
-            // tile. `out` is written only if it overlaps no input, or if the code may overwrite the inputs that it is.
+            // tile. `out` is written only if it overlaps no input, or if the code may overwrite those that it trails.
             unsafe { self.code.run(scratch, &starts, rows) }
         })
     }

@@ -27,7 +27,7 @@ pub struct BlockPrefetcher {
 }
 
 impl BlockPrefetcher {
-    /// Sets the 64-bit columns to load. `kernels` is the number of kernels that run over each block.
+    /// Sets the columns to load, at 64 bits per row. `kernels` is the number of kernels that run over each block.
     pub fn start<'a>(&mut self, columns: impl Iterator<Item = &'a [u8]>, kernels: usize) {
         self.columns.clear();
         self.columns.extend(columns.map(<[u8]>::as_ptr_range).map(|bytes| bytes.start.addr()..bytes.end.addr()));

@@ -64,8 +64,8 @@ impl StridedCode {
     /// # Safety
     /// For each format, `arrays` must have the first of `rows` elements, which nothing else writes during the call.
     /// An input that [is a slice](ElementFormat::is_slice) must be aligned. Results must be writable, not read by
-    /// anything else, and overlap nothing, except that with [`Self::can_overwrite_input`] the result may have exactly
-    /// the elements of an input.
+    /// anything else, and overlap nothing, except that with [`Self::can_overwrite_input`] the result may overlap
+    /// contiguous inputs of its element size that do not start before it.
     pub unsafe fn run(&self, scratch: &mut StridedScratch, arrays: &[*mut u8], rows: usize) -> bool {
         // SAFETY: both variants have the caller's formats. `large` runs only if no input is overwritten.
         let mut run = |code: &Compiled| unsafe { code.run_strided(&mut scratch.buffers, arrays, rows) };
@@ -87,19 +87,24 @@ impl Compiled {
         assert!(arrays.len() == formats.len() && rows >= PASS_ROWS, "the call does not fit the code");
         scratch.prepare(self);
         if rows > self.chunk_rows {
-            let slices = arrays.iter().zip(formats).filter(|(_, format)| format.is_slice());
-            // SAFETY: the elements are contiguous, and the slices end before any is written.
-            let bytes = slices.map(|(array, format)| unsafe { from_raw_parts(*array, rows * format.bytes) });
-            self.prefetch(scratch, bytes.map(|all| &all[self.chunk_rows * size_of::<u64>()..]));
+            let slices = arrays.iter().zip(formats).filter(|(_, format)| format.is_contiguous());
+            let later = slices.map(|(array, format)| {
+                // SAFETY: the elements are contiguous, and the slices end before any is written.
+                let all = unsafe { from_raw_parts(*array, rows * format.bytes) };
+                &all[self.chunk_rows * format.bytes..]
+            });
+            self.prefetch(scratch, later);
         }
         let (result, tail) = (self.inputs, rows % PASS_ROWS);
-        if tail == 0 || !arrays[..result].contains(&arrays[result]) {
+        let bytes = formats[result].bytes;
+        let is_just_ahead = |input: &*mut u8| input.addr().wrapping_sub(arrays[result].addr()) < PASS_ROWS * bytes;
+        if tail == 0 || !formats[result].is_contiguous() || !arrays[..result].iter().any(is_just_ahead) {
             // SAFETY: the caller's guarantees apply, and no row is computed again after its input is overwritten.
             unsafe { self.strided_chunks(scratch, arrays, 0..rows) };
             return !scratch.has_failed();
         }
         // The last iteration overlaps the one before it, so it runs first, into a buffer.
-        let (mut last, first, bytes) = ([0_u64; PASS_ROWS], rows - PASS_ROWS, formats[result].bytes);
+        let (mut last, first) = ([0_u64; PASS_ROWS], rows - PASS_ROWS);
         let (last, mut redirected) = (last.as_mut_ptr().cast::<u8>(), SmallVec::<[_; 16]>::from_slice(arrays));
         redirected[result] = last.wrapping_sub(first * bytes);
         // SAFETY: a result that overwrites an input is contiguous, so its last rows fit in the buffer.
