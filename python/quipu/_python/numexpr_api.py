@@ -201,6 +201,8 @@ def _reduced(expression: _Expression, program: Program, values: dict[str, Any]) 
         rows = (slice(None),) * cut + (slice(start, start + step),)
         chunk = program(values | {name: array[rows] for name, array in arrays.items()})
         part = ufunc.reduce(chunk, axis, dtype, keepdims=True)
+        # The next chunk then reuses this memory.
+        del chunk
         if start and axis in (None, cut):
             ufunc(result, part, out=result)
         else:
