@@ -42,6 +42,7 @@ EXPRESSIONS = {
     "f * g > f - g": None,
     "exp(f) + sqrt(g)": None,
     "f**g": None,
+    "f % g": None,
     "i * j": "i * j",
     "i // j": "floor_div(i, j)",
     "i % 7": "mod(i, 7)",

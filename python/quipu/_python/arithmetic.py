@@ -20,6 +20,7 @@ from .tree import (
     converted,
     filled,
     full_like,
+    has_sign_bit,
     negated,
     numeric,
     operator,
@@ -242,9 +243,25 @@ def _power(rules: Rules, base: Node, exponent: Node) -> Node:
     dtype = "float32" if dtype == "float32" else "float64"
     # NaN ** 0 and 1 ** NaN are 1.
     operands = (rules.cast(own, dtype) for own in (base, exponent))
-    return rules.result(
-        call("math::pow", dtype, *(filled(x, math.nan) if x.nulls == Nulls.NAN else x for x in operands))
-    )
+    x, y = (filled(own, math.nan) if own.nulls == Nulls.NAN else own for own in operands)
+    # `math::pow` takes the logarithm of a single base only once.
+    if rules.is_numexpr and dtype == "float32" and not x.is_scalar:
+        return shared_pair(x, y, _float32_power)
+    return rules.result(call("math::pow", dtype, x, y))
+
+
+def _float32_power(x: Node, y: Node) -> Node:
+    """Computes exp(y ln |x|), whose 44 correct bits cost half of `math::pow`. Rounding it makes 3 ** 2 exactly 9."""
+    dtype = x.dtype
+    magnitude, half = call("math::abs", dtype, x), operator("*", dtype, y, 0.5)
+    is_one = condition(condition(magnitude, "==", 1.0), "||", condition(y, "==", 0.0))
+    logarithm = call("if", dtype, is_one, 0.0, operator("*", dtype, y, call("math::ln", dtype, magnitude)))
+    whole_sign = call("if", dtype, condition(call("floor", dtype, half), "<", half), -1.0, 1.0)
+    # Unlike other negative bases, -0.0 and -inf have fractional powers.
+    fraction_sign = call("if", dtype, condition(operator("+", dtype, x, x), "==", x), 1.0, math.nan)
+    sign = call("if", dtype, condition(call("floor", dtype, y), "==", y), whole_sign, fraction_sign)
+    power = rounded_to_float32(call("math::exp", dtype, logarithm))
+    return operator("*", dtype, power, call("if", dtype, has_sign_bit(x), sign, 1.0))
 
 
 def _small_power(rules: Rules, base: Node, power: float) -> Node:

@@ -19,11 +19,11 @@ from .tree import (
     converted,
     filled,
     full_like,
+    has_sign_bit,
     is_missing,
     negated,
     numeric,
     operator,
-    shared,
     shared_pair,
     wrapped_to_int32,
 )
@@ -102,9 +102,7 @@ def _sign(rules: Rules, x: Node) -> Node:
 
 
 def _signbit(rules: Rules, x: Node) -> Node:
-    # The reciprocal has the sign of a zero.
-    total = shared(_double(x), lambda a: operator("+", "float64", a, operator("/", "float64", 1.0, a)))
-    return truth(condition(total, "<", 0.0))
+    return truth(has_sign_bit(_double(x)))
 
 
 def _copysign(rules: Rules, x: Node, y: Node) -> Node:

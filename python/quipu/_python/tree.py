@@ -134,6 +134,11 @@ def is_missing(node: Node) -> Node:
     return replace(call("is_null", "bool", node), nulls=Nulls.NEVER)
 
 
+def has_sign_bit(node: Node) -> Node:
+    # The reciprocal has the sign of a zero.
+    return condition(shared(node, lambda x: operator("+", "float64", x, operator("/", "float64", 1.0, x))), "<", 0.0)
+
+
 def nan_as_null(node: Node) -> Node:
     if node.dtype not in FLOATS or node.is_literal:
         return node
