@@ -19,6 +19,9 @@ pub(super) type PerColumn<T> = SmallVec<[T; 8]>;
 
 /// Code is compiled each time that this many rows have lacked it. Interpreting them takes about as long as compiling.
 const COMPILED_ROWS_MIN: usize = 1 << 16;
+/// From this length, a formula gains more from compiling, so each of its rows counts [`LONG_WEIGHT`] times.
+const LONG_INSTRUCTIONS_MIN: usize = 20;
+const LONG_WEIGHT: usize = 4;
 /// The maximum number of layouts for which a program keeps code.
 const LAYOUTS_MAX: usize = 16;
 
@@ -105,7 +108,7 @@ impl TileProgram {
         if let Some((_, code)) = cache.entries.iter().find(|(known, _)| known == formats) {
             return code.clone();
         }
-        cache.missed_rows += rows;
+        cache.missed_rows += if typed.instructions().len() < LONG_INSTRUCTIONS_MIN { rows } else { LONG_WEIGHT * rows };
         if cache.missed_rows < COMPILED_ROWS_MIN {
             return None;
         }
