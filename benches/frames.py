@@ -1,7 +1,7 @@
 """`quipu.map` on a table in memory, beside pandas and polars.
 
     pip install ./python pandas polars
-    python benches/frames.py    takes about 30 s
+    python benches/frames.py    takes about a minute
 
 All take turns on the same values, and the best time of each counts. Their results are compared. "New" is
 the time on pandas of a job that has to be planned first. A ratio is to the faster of pandas and polars.
@@ -49,6 +49,22 @@ JOBS = {
 }
 
 
+def filtering(text: str, holds: Callable[[Any, Any, Any], Any]) -> Job:
+    return Job(
+        {"where": text},
+        lambda table: table[holds(table["a"], table["b"], table["k"])],
+        lambda table: table.filter(holds(A, B, pl.col("k"))),
+    )
+
+
+CONDITIONS = {
+    "where, and": filtering("a > 0.2 && b < 0.6", lambda a, b, _: (a > 0.2) & (b < 0.6)),
+    "where, or": filtering("a > 0.7 || b < 0.3", lambda a, b, _: (a > 0.7) | (b < 0.3)),
+    "where, arithmetic": filtering("2 * a - b * b > 1.5", lambda a, b, _: 2 * a - b * b > 1.5),
+    "where, text": filtering('k != "key 7" && a > 0.5', lambda a, _, k: (k != "key 7") & (a > 0.5)),
+}
+
+
 def table_of(rows: int, columns: int) -> pd.DataFrame:
     """Returns a table with one of 100 texts, an int, and floats."""
     dice = np.random.default_rng(1)
@@ -78,7 +94,7 @@ def compare(title: str, table: pd.DataFrame, names: Iterable[str] = JOBS) -> Non
         return quipu.map(table, var={"unused": next(numbers)}, **options)
 
     for name in names:
-        job = JOBS[name]
+        job = (JOBS | CONDITIONS)[name]
         calls: list[Callable[[], Any]] = [partial(quipu.map, own, **job.options) for own in (table, polars_table)]
         calls += [partial(new_job, job.options), partial(job.pandas, table), partial(job.polars, polars_table)]
         expected = job.pandas(table).iloc[:, -1].to_numpy()
@@ -98,8 +114,10 @@ def main() -> None:
     compare("plain", table_of(1000, 4))
     compare("plain", table_of(1000, 1000), ["set"])
     table = table_of(1_000_000, 4)
-    compare("plain", table)
-    compare("with nulls", with_nulls(table))
+    compare("plain", table, JOBS | CONDITIONS)
+    compare("with nulls", with_nulls(table), JOBS | CONDITIONS)
+    compare("long keys", table.assign(k="a name of some length, " + table["k"]), ["where", "by"])
+    compare("20,000 keys", table.assign(k=(20_000 * table["b"]).astype(int).astype(str)), ["by"])
     compare("ints", with_ints(table))
     compare("mixed types", with_mixed_types(table_of(1_000_000, 12)))
 

@@ -12,6 +12,23 @@ def column_array(frame: Any, number: int) -> Any:
     return frame._get_column_array(number)
 
 
+def block_arrays(frame: Any) -> list[Any]:
+    """Returns arrays whose last axis has the rows, for reading. Each has one column, or several of one dtype."""
+    return [block.values for block in frame._mgr.blocks]
+
+
+def with_block_arrays(model: Any, arrays: list[Any], index: Any) -> Any:
+    """Makes a DataFrame with the columns of `model`. `arrays` are like its `block_arrays`, and have no other user."""
+    blocks = [block.make_block_same_class(array) for block, array in zip(model._mgr.blocks, arrays, strict=True)]
+    return _frame_of_blocks(blocks, index, model.columns.view())
+
+
+def with_chunks(model: Any, chunks: pa.Array | pa.ChunkedArray) -> Any:
+    """Makes an array of large strings with the dtype of `model`, which pyarrow stores."""
+    convert = getattr(model, "_from_pyarrow_array", None) or model.dtype.__from_arrow__
+    return convert(chunks)
+
+
 def label_list(frame: Any) -> list[Any]:
     texts = getattr(frame.columns._values, "_pa_array", None)
     if texts is not None and pa.types.is_large_string(texts.type) and not texts.null_count:
@@ -30,6 +47,25 @@ def text_dtype() -> Any:
 
     dtype = pd.api.types.pandas_dtype(str)
     return dtype if isinstance(dtype, pd.StringDtype) else np.dtype(object)
+
+
+def text_array(column: pa.ChunkedArray, dtype: Any) -> Any:
+    """Converts strings to an array of a `StringDtype`."""
+    if dtype.storage != "pyarrow" or column.num_chunks != 1 or not len(column):
+        return dtype.__from_arrow__(column)
+    # pyarrow's cast takes longer to start than NumPy's takes for thousands of strings.
+    array = column.chunk(0)
+    valid, offsets, data = array.buffers()
+    offsets = pa.py_buffer(np.frombuffer(offsets, "i4", array.offset + len(array) + 1).astype("i8"))
+    large = pa.Array.from_buffers(pa.large_string(), len(array), [valid, offsets, data], -1, array.offset)
+    return with_chunks(_label_array((), dtype), large)
+
+
+def range_index(rows: int) -> Any:
+    import pandas as pd
+
+    private: Any = pd
+    return private.RangeIndex._simple_new(range(rows))
 
 
 def index_of(values: Any, title: object) -> Any:
@@ -61,7 +97,14 @@ def frame_of_arrays(arrays: list[Any], index: Any, labels: Any, first: Any = Non
     for position, array in enumerate(arrays, len(labels) - len(arrays)):
         placement = private._libs.internals.BlockPlacement(position)
         blocks.append(internals.blocks.new_block_2d(internals.blocks.ensure_block_shape(array, 2), placement))
-    manager = internals.BlockManager(tuple(blocks), [labels, index], verify_integrity=False)
+    return _frame_of_blocks(blocks, index, labels)
+
+
+def _frame_of_blocks(blocks: list[Any], index: Any, labels: Any) -> Any:
+    import pandas as pd
+
+    private: Any = pd
+    manager = private.core.internals.BlockManager(tuple(blocks), [labels, index], verify_integrity=False)
     return private.DataFrame._from_mgr(manager, manager.axes)
 
 

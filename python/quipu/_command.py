@@ -64,7 +64,7 @@ def execute(
     job = _RECENT.take(key)
     try:
         if job is None:
-            job = _ParsedJob()
+            job = _ParsedJob(_RECENT.evict() if key else None)
             job.parse(command, first, frame or table, options)
         return job.needs if command == "columns" else job.run(frame, is_partition, timeout)
     finally:
@@ -77,8 +77,10 @@ def execute(
 class _ParsedJob:
     """A command, with the paths of its tables in memory. It can run on any table with the same column names."""
 
-    def __init__(self) -> None:
+    def __init__(self, evicted: "_ParsedJob | None") -> None:
         self._files: list[TablePath] = []
+        # Reusing a path saves creating a file, and often writing a schema into it.
+        self._spare_files: list[TablePath] = evicted._files if evicted else []
         # What messages call the tables in memory, by their paths.
         self._titles: dict[str, str] = {}
         self._notices = _Notices([], [])
@@ -197,7 +199,7 @@ class _ParsedJob:
             file.close()
 
     def _new_file(self, title: str) -> TablePath:
-        self._files.append(file := job_extension.TablePath())
+        self._files.append(file := self._spare_files.pop() if self._spare_files else job_extension.TablePath())
         self._titles[file.path] = title
         return file
 

@@ -8,14 +8,17 @@ from typing import Any, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from ._blocks import column_array, frame_of_arrays, insert, label_list, labels_of, like, text_dtype
+from ._blocks import column_array, frame_of_arrays, insert, label_list, labels_of, like, range_index, text_dtype
 from ._columns import Backend, aligned_series, backend_of, to_arrow
 from ._errors import InputError
 from ._native import KeptRows
-from ._results import Table, into_pandas
+from ._results import Table, into_pandas, polars_frame
 from ._scalars import is_instance
 from ._take import take_arrow, take_pandas, take_polars
 
+# polars shares categories between columns, so a column may use few of them.
+_SHARED_CATEGORIES_MAX = 30_000
+_SHARED_CATEGORIES_ROWS_MIN = 100_000
 # A position in the output, a name and values.
 _Computed = list[tuple[int, str, pa.ChunkedArray]]
 
@@ -122,10 +125,8 @@ class PandasFrame(Frame):
         return self._backend or backend_of(self.data.dtypes if blocks is None else [own.dtype for own in blocks])
 
     def wrap(self, table: pa.Table) -> object:
-        import pandas as pd
-
         arrays = [into_pandas(column, self.backend) for column in table.columns]
-        return frame_of_arrays(arrays, pd.RangeIndex(len(table)), labels_of(table.column_names, text_dtype()))
+        return frame_of_arrays(arrays, range_index(len(table)), labels_of(table.column_names, text_dtype()))
 
     def floats_with_nan(self, index: int) -> pa.Array | None:
         # A subclass may convert its columns in another way.
@@ -195,10 +196,22 @@ def _coded_texts(name: str, values: Any) -> pa.ChunkedArray:
 
 class PolarsFrame(Frame):
     def __init__(self, data: Any) -> None:
-        super().__init__(data, data.columns, lambda table: Table(table).to_polars())
+        super().__init__(data, data.columns)
+
+    def wrap(self, table: pa.Table) -> object:
+        return polars_frame(Table(table), table.column_names) if len(table) else Table(table).to_polars()
 
     def _column(self, index: int) -> pa.ChunkedArray:
-        return to_arrow(self.names[index], self.data.to_series(index))
+        import polars as pl
+
+        name, series = self.names[index], self.data.to_series(index)
+        if len(series) >= _SHARED_CATEGORIES_ROWS_MIN and type(dtype := series.dtype) is pl.Categorical:
+            # Its own export numbers the categories anew, which takes longer than grouping by them.
+            texts = dtype.categories.to_series() if hasattr(dtype, "categories") else None
+            if texts is not None and 0 < len(texts) <= _SHARED_CATEGORIES_MAX and not texts.null_count():
+                values, codes = to_arrow(name, texts.rechunk()).chunk(0), to_arrow(name, series.to_physical()).chunks
+                return pa.chunked_array([pa.DictionaryArray.from_arrays(own, values, safe=False) for own in codes])
+        return to_arrow(name, series)
 
     def _select(self, indexes: list[int]) -> Any:
         return type(self.data)([self.data.to_series(index) for index in indexes])

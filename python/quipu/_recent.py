@@ -43,6 +43,11 @@ class RecentCalls(Generic[Call]):
     def take(self, key: Hashable) -> Call | None:
         return self._calls.pop(key, None)
 
+    def evict(self) -> Call | None:
+        """Removes the oldest call if another would displace it."""
+        keys = list(self._calls)
+        return self.take(keys[0]) if len(keys) >= _CALLS_MAX else None
+
     def keep(self, key: Hashable, call: Call) -> None:
         self._calls[key] = call
         for oldest in list(self._calls)[:-_CALLS_MAX]:

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from ._blocks import text_dtype
+from ._blocks import text_array, text_dtype
 from ._columns import Backend, to_pandas
 from ._scalars import decode
 
@@ -58,7 +58,7 @@ def into_pandas(column: pa.ChunkedArray, backend: Backend, is_collected: bool = 
                 return into_numpy(array, _NUMPY_TYPES[kind.id])
             return array.to_numpy(zero_copy_only=False, writable=True)
         if pa.types.is_string(kind) and isinstance(dtype := text_dtype(), pd.StringDtype):
-            return dtype.__from_arrow__(column)
+            return text_array(column, dtype)
     if is_collected and kind.id in _NUMPY_TYPES and kind.bit_width == 64:
         values = into_numpy(column.chunk(0), _NUMPY_TYPES[kind.id])
         if pa.types.is_int64(kind):
@@ -82,6 +82,16 @@ def pandas_frame(table: pa.Table, backend: Backend) -> Any:
     import pandas as pd
 
     return pd.DataFrame({name: to_pandas(table[name], backend) for name in table.column_names}, copy=False)
+
+
+def polars_frame(stream: Any, names: list[str]) -> Any:
+    import polars as pl
+
+    frame = pl.DataFrame(stream)
+    # polars may number columns that have no name.
+    if "" in names:
+        frame.columns = names
+    return frame
 
 
 class Table:

@@ -1,11 +1,12 @@
 //! Takes the rows that a job has kept from the columns of its input, on several threads.
 
 use crate::arrow::ArrowStream;
+use crate::buffers::{ColumnBuffer, OwnedBuffer};
 use crate::error::invalid;
 use crate::morsels::MorselPlan;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{Array, ArrayRef, BooleanArray, LargeStringArray, RecordBatch, make_array, new_empty_array};
+use arrow_array::{Array, ArrayRef, BooleanArray, LargeStringArray, RecordBatch, make_array};
 use arrow_buffer::{BooleanBuffer, NullBuffer, NullBufferBuilder, OffsetBuffer};
 use arrow_schema::{ArrowError, DataType, Schema};
 use bytemuck::{Pod, cast_slice, cast_slice_mut};
@@ -62,38 +63,47 @@ impl RowRun<'_> {
         let first = self.first;
         self.indexes.iter().map(move |index| index.wrapping_sub(first) as usize)
     }
+}
 
-    /// Copies the values of a column of ints to `out`. The batch must be the first.
-    fn gather(&self, column: usize, out: &mut [u8]) {
-        let data = self.batch.column(column).to_data();
-        match out.len() / self.indexes.len() {
-            1 => self.gather_as(data.buffer::<u8>(0), out),
-            2 => self.gather_as(data.buffer::<u16>(0), out),
-            4 => self.gather_as(data.buffer::<u32>(0), out),
-            8 => self.gather_words::<1>(cast_slice(data.buffer::<u64>(0)), out),
-            _ => self.gather_words::<2>(cast_slice(data.buffer::<i128>(0)), out),
-        }
-    }
+/// Columns of values of one width, whose kept rows are stored one after another.
+struct FixedColumns<'a> {
+    width: usize,
+    columns: Vec<&'a [u8]>,
+}
 
-    /// Like [`Self::gather_as`], for values of `N` words, whose speed is that of the memory.
-    #[inline(never)]
-    fn gather_words<const N: usize>(&self, words: &[u64], out: &mut [u8]) {
-        let (values, indexes) = (words.as_chunks::<N>().0, self.indexes);
-        let value = |index: &u64| values[*index as usize];
-        let ahead = indexes.get(ROWS_AHEAD..).unwrap_or_default();
-        let (most, rest) = cast_slice_mut::<u8, u64>(out).split_at_mut(N * ahead.len());
-        let prefetching = |(index, later): (&u64, &u64)| {
-            prefetch_line(values.as_ptr().wrapping_add(*later as usize).addr());
-            value(index)
-        };
-        write_uncached(most, indexes.iter().zip(ahead).map(prefetching));
-        write_uncached(rest, indexes[ahead.len()..].iter().map(value));
+/// Copies the values at `indexes` to `out`, whose length gives their width.
+fn gather(values: &[u8], indexes: &[u64], out: &mut [u8]) {
+    match out.len() / indexes.len() {
+        1 => gather_as::<u8>(values, indexes, out),
+        2 => gather_as::<u16>(cast_slice(values), indexes, out),
+        4 => gather_as::<u32>(cast_slice(values), indexes, out),
+        8 => gather_words::<1>(cast_slice(values), indexes, out),
+        _ => gather_words::<2>(cast_slice(values), indexes, out),
     }
+}
 
-    #[inline(never)]
-    fn gather_as<T: Pod>(&self, values: &[T], out: &mut [u8]) {
-        cast_slice_mut::<_, T>(out).iter_mut().zip(self.offsets()).for_each(|(cell, row)| *cell = values[row]);
-    }
+/// Like [`gather_as`], for values of `N` words, whose speed is that of the memory.
+#[inline(never)]
+fn gather_words<const N: usize>(words: &[u64], indexes: &[u64], out: &mut [u8]) {
+    let values = words.as_chunks::<N>().0;
+    let value = |index: &u64| values[*index as usize];
+    let ahead = indexes.get(ROWS_AHEAD..).unwrap_or_default();
+    let (most, rest) = cast_slice_mut::<u8, u64>(out).split_at_mut(N * ahead.len());
+    let prefetching = |(index, later): (&u64, &u64)| {
+        prefetch_line(values.as_ptr().wrapping_add(*later as usize).addr());
+        value(index)
+    };
+    write_uncached(most, indexes.iter().zip(ahead).map(prefetching));
+    write_uncached(rest, indexes[ahead.len()..].iter().map(value));
+}
+
+#[inline(never)]
+fn gather_as<T: Pod>(values: &[T], indexes: &[u64], out: &mut [u8]) {
+    cast_slice_mut::<_, T>(out).iter_mut().zip(indexes).for_each(|(cell, row)| *cell = values[*row as usize]);
+}
+
+fn unreadable(error: ArrowError) -> PyErr {
+    invalid(Code::UnreadableColumn, error)
 }
 
 impl KeptRows {
@@ -138,6 +148,57 @@ impl KeptRows {
             RowSelection::Listed(indexes) => out.copy_from_slice(&indexes[part]),
         }
     }
+
+    /// Returns the kept rows of each of `fixed`, then with `adds_indexes` their indexes, and the kept rows of `texts`.
+    fn gather(
+        &self,
+        py: Python<'_>,
+        fixed: &[FixedColumns<'_>],
+        texts: &[RecordBatch],
+        adds_indexes: bool,
+    ) -> PyResult<(Vec<ResultBuffer>, Vec<Vec<ArrayRef>>)> {
+        let shapes =
+            fixed.iter().map(|own| (own.width, own.columns.len())).chain(adds_indexes.then_some((size_of::<u64>(), 1)));
+        let mut buffers =
+            Vec::from_iter(shapes.clone().map(|(width, count)| ResultBuffer::new(self.len * width * count)));
+        let morsels = self.morsels();
+        let mut chunks = vec![Vec::new(); morsels.len()];
+
+        let mut spaces = Vec::new();
+        for (buffer, (width, _)) in buffers.iter_mut().zip(shapes) {
+            spaces.extend(buffer.values_mut::<u8>().chunks_mut(self.len.max(1) * width).map(|space| (space, width)));
+        }
+        let text_columns = texts.first().map_or(0, RecordBatch::num_columns);
+        let plan = MorselPlan::new(self.len, VALUE_NS * (1 + spaces.len() + text_columns) as f64);
+        let tasks = morsels.into_iter().zip(&mut chunks).map(|((part, rows), chunk)| {
+            let own = spaces.iter_mut().filter_map(|(space, width)| space.split_off_mut(..rows * *width));
+            (part, rows, Vec::from_iter(own), chunk)
+        });
+        plan.run(py, tasks, |(part, rows, mut spaces, chunk)| {
+            let mut buffer = INDEXES.take();
+            buffer.resize(buffer.len().max(rows), 0);
+            let indexes = &mut buffer[..rows];
+            self.write_indexes(part, indexes);
+            if adds_indexes && let Some(space) = spaces.pop() {
+                write_uncached(cast_slice_mut(space), indexes.iter().map(|index| [*index]));
+            }
+            for (values, space) in fixed.iter().flat_map(|own| &own.columns).zip(spaces) {
+                gather(values, indexes, space);
+            }
+            let runs = runs_of(texts, indexes);
+            chunk.extend((0..text_columns).map(|column| take_texts(&runs, column, indexes.len())));
+            INDEXES.set(buffer);
+            true
+        })?;
+        Ok((buffers, chunks))
+    }
+
+    fn take_bits(&self, bits: &BooleanBuffer) -> BooleanBuffer {
+        match &self.selection {
+            RowSelection::Mask(mask) => compress_bits(bits, mask, self.len),
+            RowSelection::Listed(rows) => BooleanBuffer::collect_bool(self.len, |row| bits.value(rows[row] as usize)),
+        }
+    }
 }
 
 #[pymethods]
@@ -158,61 +219,63 @@ impl KeptRows {
         ArrowStream::from_chunks(&DataType::Boolean, vec![Arc::new(BooleanArray::from(mask.clone()))]).map(Some)
     }
 
-    /// Takes the rows of two tables: one batch of ints without nulls, and large strings, which may have several batches
-    /// if the rows ascend. With `adds_indexes`, the ints get the indexes of the rows as their last column.
+    /// Takes the rows of blocks of columns, and of a table of large strings, which may have several batches if the rows
+    /// ascend. Returns a buffer for each block, a last one with the indexes of the rows, and the strings.
     fn take(
         &self,
         py: Python<'_>,
-        ints: Option<&Bound<'_, PyAny>>,
+        blocks: Vec<Vec<Bound<'_, PyAny>>>,
         texts: Option<&Bound<'_, PyAny>>,
-        adds_indexes: bool,
-    ) -> PyResult<(ArrowStream, ArrowStream)> {
+    ) -> PyResult<(Vec<OwnedBuffer>, ArrowStream)> {
         let none = || Ok(ArrowStream { types: Arc::new(Schema::empty()), batches: Vec::new() });
-        let (ints, texts) = (ints.map_or_else(none, ArrowStream::read)?, texts.map_or_else(none, ArrowStream::read)?);
-        let types = ints.types.fields().iter().map(|field| field.data_type().clone());
-        let types = Vec::from_iter(types.chain(adds_indexes.then_some(DataType::Int64)));
-        let widths = Vec::from_iter(types.iter().filter_map(DataType::primitive_width));
-        let mut columns = Vec::from_iter(widths.iter().map(|width| ResultBuffer::new(self.len * width)));
-        let morsels = self.morsels();
-        let mut chunks = vec![Vec::new(); morsels.len()];
+        let ArrowStream { types, batches } = texts.map_or_else(none, ArrowStream::read)?;
+        let borrowed = blocks.iter().map(|columns| columns.iter().map(ColumnBuffer::new).collect());
+        let blocks = borrowed.collect::<PyResult<Vec<Vec<_>>>>()?;
+        let fixed = Vec::from_iter(blocks.iter().map(|columns| FixedColumns {
+            width: columns.first().map_or(1, ColumnBuffer::width),
+            columns: columns.iter().map(ColumnBuffer::bytes).collect(),
+        }));
+        let (buffers, mut chunks) = self.gather(py, &fixed, &batches, true)?;
+        chunks.retain(|chunk| !chunk.is_empty());
+        let batches = chunks.into_iter().map(|chunk| RecordBatch::try_new(Arc::clone(&types), chunk));
+        let batches = batches.collect::<Result<_, _>>().map_err(unreadable)?;
+        Ok((buffers.into_iter().map(OwnedBuffer::new).collect(), ArrowStream { types, batches }))
+    }
 
-        let mut spaces = Vec::from_iter(columns.iter_mut().map(ResultBuffer::values_mut::<u8>));
-        let tasks = morsels.into_iter().zip(&mut chunks).map(|((part, rows), chunk)| {
-            let own = spaces.iter_mut().zip(&widths).filter_map(|(space, width)| space.split_off_mut(..rows * width));
-            (part, rows, Vec::from_iter(own), chunk)
-        });
-        let text_columns = texts.types.fields().len();
-        let plan = MorselPlan::new(self.len, VALUE_NS * (1 + widths.len() + text_columns) as f64);
-        plan.run(py, tasks, |(part, rows, mut spaces, chunk)| {
-            let mut buffer = INDEXES.take();
-            buffer.resize(buffer.len().max(rows), 0);
-            let indexes = &mut buffer[..rows];
-            self.write_indexes(part, indexes);
-            if adds_indexes && let Some(space) = spaces.pop() {
-                write_uncached(cast_slice_mut(space), indexes.iter().map(|index| [*index]));
-            }
-            for (column, space) in spaces.into_iter().enumerate() {
-                RowRun { batch: &ints.batches[0], first: 0, indexes }.gather(column, space);
-            }
-            let runs = runs_of(&texts.batches, indexes);
-            chunk.extend((0..text_columns).map(|column| take_texts(&runs, column, indexes.len())));
-            INDEXES.set(buffer);
-            true
-        })?;
-
-        let finish = || {
-            let array = |(ty, values): (&DataType, ResultBuffer)| {
-                let data = new_empty_array(ty).to_data().into_builder().len(self.len).buffers(vec![values.finish()]);
-                data.build().map(|data| ("", make_array(data)))
+    /// Takes the rows of a table. Returns `None` unless it is one batch of booleans, string views and values of up to 16
+    /// bytes.
+    fn take_batch(&self, table: &Bound<'_, PyAny>) -> PyResult<Option<ArrowStream>> {
+        let ArrowStream { types, batches } = ArrowStream::read(table)?;
+        let [batch] = &batches[..] else { return Ok(None) };
+        let (columns, mut fixed) = (Vec::from_iter(batch.columns().iter().map(Array::to_data)), Vec::new());
+        for data in &columns {
+            let width = match (data.data_type(), data.data_type().primitive_width()) {
+                (DataType::Boolean, _) => continue,
+                (DataType::Utf8View, _) => size_of::<u128>(),
+                (_, Some(width @ ..=16)) => width,
+                _ => return Ok(None),
             };
-            let arrays = types.iter().zip(columns).map(array).collect::<Result<Vec<_>, _>>()?;
-            let ints = RecordBatch::try_from_iter(arrays)?;
-            let chunks = chunks.into_iter().filter(|chunk| !chunk.is_empty());
-            let batches = chunks.map(|chunk| RecordBatch::try_new(Arc::clone(&texts.types), chunk));
-            let texts = ArrowStream { batches: batches.collect::<Result<_, _>>()?, types: Arc::clone(&texts.types) };
-            Ok((ArrowStream { types: ints.schema(), batches: vec![ints] }, texts))
-        };
-        finish().map_err(|error: ArrowError| invalid(Code::UnreadableColumn, error))
+            fixed.push(FixedColumns {
+                width,
+                columns: vec![&data.buffers()[0][data.offset() * width..][..data.len() * width]],
+            });
+        }
+        let mut taken = self.gather(table.py(), &fixed, &[], false)?.0.into_iter();
+        let arrays = columns.into_iter().zip(batch.columns()).map(|(data, array)| {
+            let nulls = array.nulls().map(|valid| NullBuffer::new(self.take_bits(valid.inner())));
+            if let Some(flags) = array.as_boolean_opt() {
+                return Arc::new(BooleanArray::new(self.take_bits(flags.values()), nulls)) as ArrayRef;
+            }
+            let mut buffers = data.buffers().to_vec();
+            buffers[0] = taken.next().expect("each column of fixed width has a buffer").finish();
+            let builder = data.into_builder().offset(0).len(self.len).buffers(buffers).nulls(nulls);
+            #[allow(unsafe_code, reason = "validating views would take longer than copying them")]
+            // SAFETY: the values are those of a valid array, whose other buffers they keep.
+            let data = unsafe { builder.build_unchecked() };
+            make_array(data)
+        });
+        let batch = RecordBatch::try_new(Arc::clone(&types), arrays.collect());
+        Ok(Some(ArrowStream { batches: vec![batch.map_err(unreadable)?], types }))
     }
 }
 
@@ -241,6 +304,37 @@ fn write_uncached<const N: usize>(out: &mut [u64], values: impl Iterator<Item = 
             }
         }
     }
+}
+
+/// Returns the `len` bits at which `mask` is set.
+fn compress_bits(bits: &BooleanBuffer, mask: &BooleanBuffer, len: usize) -> BooleanBuffer {
+    #[inline(always)]
+    fn with(
+        compress: impl Fn(u64, u64) -> u64,
+        bits: &BooleanBuffer,
+        mask: &BooleanBuffer,
+        len: usize,
+    ) -> BooleanBuffer {
+        let (mut words, mut at) = (vec![0_u64; len / 64 + 2], 0);
+        for (word, kept) in bits.bit_chunks().iter_padded().zip(mask.bit_chunks().iter_padded()) {
+            let shifted = u128::from(compress(word, kept)) << (at % 64);
+            words[at / 64] |= shifted as u64;
+            words[at / 64 + 1] = (shifted >> 64) as u64;
+            at += kept.count_ones() as usize;
+        }
+        BooleanBuffer::new(words.into(), 0, len)
+    }
+    #[cfg(target_arch = "x86_64")]
+    #[allow(unsafe_code, reason = "Arrow uses this instruction only if the build targets it")]
+    if is_x86_feature_detected!("bmi2") && is_x86_feature_detected!("popcnt") {
+        #[target_feature(enable = "bmi2,popcnt")]
+        fn with_pext(bits: &BooleanBuffer, mask: &BooleanBuffer, len: usize) -> BooleanBuffer {
+            with(|word, kept| std::arch::x86_64::_pext_u64(word, kept), bits, mask, len)
+        }
+        // SAFETY: the processor has both features.
+        return unsafe { with_pext(bits, mask, len) };
+    }
+    with(arrow_buffer::bit_util::compress, bits, mask, len)
 }
 
 /// Writes the positions of the set bits, counted from `first`.

@@ -6,7 +6,7 @@ use crate::signals::Signals;
 use parking_lot::Mutex;
 use quipu_api::service::{JobView, ServiceError};
 use quipu_calc::program::{CompileError, JobProgram, RunControl, sort_column};
-use quipu_calc::render::OutputCell;
+use quipu_calc::table::render::{OutputCell, OutputLayout};
 use quipu_calc::totals::{bound_total, unbound_call};
 use quipu_calc::windows::{ROW_NUMBER, reads_row_number};
 pub use quipu_plan::ColumnCaveat;
@@ -136,15 +136,21 @@ impl CommandHost {
         }
     }
 
-    /// Adjusts the spec of a `map` job to the host program's options.
-    pub(crate) fn adapt(&self, spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> Result<(), Failure> {
+    /// Adjusts the spec of a `map` job to the host program's options. It is compiled unless its `output` is known.
+    pub(crate) fn adapt(
+        &self,
+        spec: &mut JobSpec,
+        has_limit: bool,
+        output: Option<OutputLayout>,
+        limits: &FormulaLimits,
+    ) -> Result<(), Failure> {
         if self.options.is_partition {
             check_partitionable(spec, has_limit)?;
         }
         if self.options.keeps_input
             && !spec.reduces()
             && let Some(layout) =
-                omit_inputs(spec, has_limit, self.options.numbers_rows, limits).map_err(ServiceError::from)?
+                omit_inputs(spec, has_limit, self.options.numbers_rows, output, limits).map_err(ServiceError::from)?
         {
             self.layout.get_or_init(|| layout);
         }
@@ -158,11 +164,12 @@ fn omit_inputs(
     spec: &mut JobSpec,
     has_limit: bool,
     is_numbered: bool,
+    output: Option<OutputLayout>,
     limits: &FormulaLimits,
 ) -> Result<Option<RowLayout>, CompileError> {
     let JobKind::Map { schema, condition, .. } = &spec.kind else { return Ok(None) };
-    let program = JobProgram::compile(&JobSpec { sort: Vec::new(), ..spec.clone() }, limits, TierChoice::Auto)?;
-    let layout = program.layout();
+    let compile = || JobProgram::compile(&JobSpec { sort: Vec::new(), ..spec.clone() }, limits, TierChoice::Auto);
+    let layout = output.map_or_else(|| compile().map(|program| program.layout().clone()), Ok)?;
     let numbers = is_numbered.then(|| schema.columns.len() - 1);
     let variable = |input: usize| schema.columns[input].variable.clone();
     let (mut columns, mut names, mut select) = (Vec::new(), Vec::new(), Vec::new());

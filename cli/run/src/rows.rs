@@ -86,7 +86,7 @@ impl QueryRun {
             return plan.run(&session, spec, &job).await;
         }
         if let Some(host) = &context.ui.host {
-            host.adapt(&mut spec, limit.is_some(), &session.formula_limits)?;
+            host.adapt(&mut spec, limit.is_some(), None, &session.formula_limits)?;
         }
         rejects.run(&session, plan, (spec, &tables), &job).await
     }

@@ -43,11 +43,7 @@ pub fn fill(
     nulls: &mut Option<Vec<bool>>,
     faults: &mut Faults,
 ) {
-    *nulls = array.logical_nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| {
-        let mut flags = vec![false; nulls.len()];
-        (!nulls.inner()).set_indices().for_each(|row| flags[row] = true);
-        flags
-    });
+    *nulls = null_flags(array);
     let cells = Cells { array, column, first_row, nulls: nulls.as_deref() };
     values.reset(column.ty);
     match values {
@@ -65,6 +61,14 @@ pub fn fill(
         Column::String(values) => cells.strings(values, faults),
         Column::Mixed(_) => {}
     }
+}
+
+/// Returns for each row whether it is null, unless none is.
+pub(super) fn null_flags(array: &dyn Array) -> Option<Vec<bool>> {
+    let valid = array.logical_nulls().filter(|valid| valid.null_count() > 0)?;
+    let mut flags = vec![false; valid.len()];
+    (!valid.inner()).set_indices().for_each(|row| flags[row] = true);
+    Some(flags)
 }
 
 /// Converts stored dates to days and stored timestamps to microseconds, the units that formulas use; finer digits are
@@ -233,6 +237,10 @@ impl Cells<'_> {
         match self.array.data_type() {
             DataType::Float64 => {
                 values.extend_from_slice(self.primitive::<Float64Type>());
+                // The nulls of pandas are NaN, which takes slow paths.
+                if let Some(valid) = self.array.nulls() {
+                    (!valid.inner()).set_indices().for_each(|row| values[row] = 0.0);
+                }
                 make_canonical(bytemuck::cast_slice_mut(values));
             }
             DataType::Float32 => {

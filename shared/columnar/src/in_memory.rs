@@ -3,16 +3,17 @@
 //! A job can refer to its table only by path. The batches are therefore attached to a placeholder Arrow file that
 //! contains just their schema, and readers of that file get the batches as its rows.
 
-use super::Source;
 use super::guard::guarded;
-use super::ipc_file::with_views;
+use super::ipc_file::{logical_types, with_views};
+use super::{ColumnarSchema, Source};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef, RecordBatch, make_array};
 use arrow_buffer::{BooleanBuffer, NullBuffer};
-use arrow_schema::{ArrowError, DataType, SchemaRef};
+use arrow_schema::{ArrowError, DataType, SchemaRef, TimeUnit};
 use arrow_select::concat::concat;
-use quipu_spec::job::TableFormat;
+use multiversion::multiversion;
+use quipu_spec::job::{TableFormat, TableSchema};
 use quipu_table_base::{FileRegistry, TableError};
 use std::fs::File;
 use std::ops::{BitOr, Neg, Range};
@@ -75,8 +76,8 @@ impl MemoryTable {
     pub fn nulls_of(&self, column: usize, rows: &ArrayRef) -> Option<NullBuffer> {
         let numbers = match rows.data_type() {
             _ if !self.nan_as_null.contains(&column) => None,
-            DataType::Float64 => numbers_among::<_, i64>(rows.as_primitive::<Float64Type>().values(), f64::is_nan),
-            DataType::Float32 => numbers_among::<_, i32>(rows.as_primitive::<Float32Type>().values(), f32::is_nan),
+            DataType::Float64 => numbers_among::<_, i64>(rows.as_primitive::<Float64Type>().values()),
+            DataType::Float32 => numbers_among::<_, i32>(rows.as_primitive::<Float32Type>().values()),
             _ => None,
         };
         NullBuffer::union(rows.nulls(), numbers.as_ref())
@@ -85,6 +86,20 @@ impl MemoryTable {
     /// Returns the schema.
     pub fn types(&self) -> &SchemaRef {
         &self.types
+    }
+
+    /// Returns the schema that formulas see, unless a column is nested, or has timestamps whose zone or nanoseconds they
+    /// may ignore.
+    pub fn plain_schema(&self) -> Option<TableSchema> {
+        let is_plain = |ty: &DataType| match ty {
+            DataType::Timestamp(unit, zone) => {
+                *unit != TimeUnit::Nanosecond && zone.as_deref().is_none_or(|zone| zone == "UTC")
+            }
+            _ => ty.is_primitive() || ty.is_string() || matches!(ty, DataType::Null | DataType::Boolean),
+        };
+        let types = Some(logical_types(&self.types))
+            .filter(|types| types.fields().iter().all(|own| is_plain(own.data_type())))?;
+        ColumnarSchema::new(TableFormat::Arrow, &types).ok().filter(|own| own.warnings.is_empty()).map(|own| own.schema)
     }
 
     /// Returns the placeholder file.
@@ -128,20 +143,34 @@ impl MemoryTable {
 }
 
 /// Returns which values are not NaN, or `None` if none is NaN. `Lane` is an int as wide as a value.
-fn numbers_among<T: Copy, Lane>(values: &[T], is_nan: impl Fn(T) -> bool) -> Option<NullBuffer>
+#[multiversion(targets("x86_64+avx2"))]
+fn numbers_among<T: Copy + PartialOrd, Lane>(values: &[T]) -> Option<NullBuffer>
 where
     Lane: From<bool> + Neg<Output = Lane> + BitOr<Output = Lane> + PartialEq,
 {
-    let has_nan = |chunk: &[T]| {
-        // One vector instruction tests two vectors, and the fold has no early exit.
-        let pairs = chunk.iter().zip(&chunk[chunk.len() / 2..]);
-        pairs.fold(Lane::from(false), |any, (a, b)| any | -Lane::from(is_nan(*a) | is_nan(*b))) != false.into()
-    };
-    if !values.chunks(SEARCH_ROWS).any(has_nan) {
-        return None;
+    let is_nan = |value: &T| value.partial_cmp(value).is_none();
+    let mut words = Vec::new();
+    for (index, chunk) in values.chunks(SEARCH_ROWS).enumerate() {
+        if words.is_empty() {
+            // One vector instruction tests two vectors, and the loop has no early exit.
+            let mut any = Lane::from(false);
+            for (a, b) in chunk.iter().zip(&chunk[chunk.len() / 2..]) {
+                any = any | -Lane::from(is_nan(a) | is_nan(b));
+            }
+            if any == false.into() {
+                continue;
+            }
+            words = vec![u64::MAX; values.len().div_ceil(64)];
+        }
+        for (word, own) in words[index * SEARCH_ROWS / 64..].iter_mut().zip(chunk.chunks(64)) {
+            let mut nans = 0;
+            for (bit, value) in own.iter().enumerate() {
+                nans |= u64::from(is_nan(value)).wrapping_shl(bit as u32);
+            }
+            *word = !nans;
+        }
     }
-    let flags = Vec::from_iter(values.iter().map(|value| u8::from(!is_nan(*value))));
-    Some(packed_flags(&flags).into())
+    (!words.is_empty()).then(|| BooleanBuffer::new(words.into(), 0, values.len()).into())
 }
 
 /// Packs bytes, each 0 or 1, into bits.

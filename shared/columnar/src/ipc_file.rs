@@ -73,7 +73,7 @@ impl IpcFile {
             next += batch.num_rows() as u64;
             starts.push(next);
         }
-        let types = Arc::new(with_retained_metadata(without_dictionaries(&schema), schema.metadata(), FORMAT));
+        let types = Arc::new(logical_types(&schema));
         let stored = Arc::new(schema);
         let mut dictionary_bytes = 0_u64;
         for block in &dictionaries {
@@ -279,6 +279,11 @@ fn has_odd_dictionary(ty: &DataType, top: bool) -> bool {
         DataType::Union(fields, _) => fields.iter().any(|(_, field)| has_odd_dictionary(field.data_type(), false)),
         _ => false,
     }
+}
+
+/// Returns the types that readers see, in which each dictionary type is replaced by the type of its values.
+pub(super) fn logical_types(stored: &Schema) -> Schema {
+    with_retained_metadata(without_dictionaries(stored), stored.metadata(), FORMAT)
 }
 
 /// Returns the bytes that [`with_views`] allocates.

@@ -11,6 +11,7 @@
 #![warn(missing_docs, unnameable_types)]
 
 mod advice;
+mod attached;
 mod caveats;
 mod empty;
 mod error;
@@ -30,6 +31,7 @@ mod warnings;
 mod workbook;
 mod workbook_dir;
 
+pub use attached::prepare_attached;
 pub use caveats::{ColumnCaveat, column_warnings};
 pub use empty::fit_empty_workbook_columns;
 pub use error::PlanError;

@@ -333,7 +333,7 @@ impl TableOpener {
 }
 
 /// Lowers a query, and adds the configured functions that it calls. Returns the job and its unresolved tables.
-fn lower_with_library(query: &Query, config: &Config) -> Result<(JobSpec, JobSources), PlanError> {
+pub(crate) fn lower_with_library(query: &Query, config: &Config) -> Result<(JobSpec, JobSources), PlanError> {
     let mut spec = lower_without_row_limit(query).map_err(PlanError::from_lowering)?;
     add_definitions(&mut spec, &FunctionLibrary::read(&config.functions.define));
     let sources = spec.sources.take().map(|sources| *sources).unwrap_or_default();

@@ -112,7 +112,7 @@ impl TableOpener {
 
 /// Lets `--set` refer to an existing column by its header: each name in `spec.set` that matches a header is replaced
 /// with that column's variable name.
-fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(), PlanError> {
+pub(crate) fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(), PlanError> {
     for (name, formula) in std::mem::take(&mut spec.set) {
         let name = quipu_calc::names::set_variable(schema, &name, &formula);
         if spec.set.insert(name.clone(), formula).is_some() {
@@ -124,7 +124,11 @@ fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(),
 
 /// Adds the replacement values in `null_as` to the job's bindings. A binding with the name of a column replaces that
 /// column's nulls.
-fn bind_nulls(spec: &mut JobSpec, schema: &TableSchema, null_as: &[(String, Scalar)]) -> Result<(), PlanError> {
+pub(crate) fn bind_nulls(
+    spec: &mut JobSpec,
+    schema: &TableSchema,
+    null_as: &[(String, Scalar)],
+) -> Result<(), PlanError> {
     let columns = || schema.columns.iter();
     if let Some((name, _)) = spec.bindings.iter().find(|(name, _)| columns().any(|own| own.variable == *name)) {
         return Err(PlanError::new(Code::BoundTwice, format!("{name} is a column of the table and given with -v too"))

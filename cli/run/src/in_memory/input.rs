@@ -2,13 +2,14 @@
 
 use super::collect::ShardCollector;
 use super::slices::SliceRun;
+use super::sums::ShardSums;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{JobProgram, ProgramInput, ProgramOutput, RunControl};
 use quipu_calc::table::TableFile;
 use quipu_calc::table::columnar::MemoryTable;
 use quipu_calc::windows::WindowScan;
-use quipu_dataset::windows::{HeldValues, values_within};
+use quipu_dataset::windows::{HeldValues, values_of_calls, values_within};
 use quipu_spec::block::{ERRORS_KEPT_MAX, RowError};
 use quipu_spec::job::JobSpec;
 use std::collections::BTreeMap;
@@ -16,7 +17,13 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 /// The values of a scan for the rows of one shard.
-pub(super) type ScanValues<'a> = (&'a WindowScan, Arc<HeldValues>);
+pub(super) type ScanValues<'a> = (&'a WindowScan, ShardValues);
+
+pub(super) enum ShardValues {
+    Held(Arc<HeldValues>),
+    /// The terms of each call. The sums are computed where they are needed.
+    Sums(Vec<ShardSums>),
+}
 
 #[derive(Default)]
 pub(super) struct FailedRows {
@@ -111,8 +118,15 @@ impl MemoryInput {
         for (scan, values) in
             scans.iter().filter(|(scan, _)| !program.window_passes().is_empty() || is_listed(&scan.name))
         {
-            let values = values_within(scan, rows, (&[], std::slice::from_ref(values)), &Arc::default()).ok()?;
-            all.insert(scan.name.clone(), values);
+            let values = match values {
+                ShardValues::Held(held) => {
+                    values_within(scan, rows, (&[], std::slice::from_ref(held)), &Arc::default())
+                }
+                ShardValues::Sums(calls) => {
+                    values_of_calls(scan, rows, calls.iter().map(|sums| sums.to_array(rows)).collect())
+                }
+            };
+            all.insert(scan.name.clone(), values.ok()?);
         }
         Some(all.into_values().collect())
     }

@@ -9,8 +9,11 @@ mod cache;
 mod collect;
 mod columns;
 mod input;
+mod nulls;
+mod outline;
 mod shards;
 mod slices;
+mod sums;
 mod windows;
 
 pub use buffer::ResultBuffer;
@@ -29,7 +32,7 @@ use quipu_calc::table::columnar::MemoryTable;
 use quipu_calc::totals::TotalsPass;
 use quipu_dataset::encode::{ClientSpace, LimitReached, SortLimit};
 use quipu_node::config::Config;
-use quipu_plan::{PreparedJob, check_variables, column_warnings, take_row_window};
+use quipu_plan::{JobTables, PreparedJob, check_variables, column_warnings, prepare_attached, take_row_window};
 use quipu_spec::job::{JobSpec, QueueOptions, RowFormat};
 use quipu_spec::query::Query;
 use shards::ShardRunner;
@@ -68,16 +71,27 @@ pub fn attempt(
         let runner = ShardRunner::new(table, &plan.spec, config, host, threads)?;
         return PlainRun { ui, config, host, runner }.run(plan, key);
     }
-    let mut context = context_of(known.sources.clone(), known.loaded.clone(), ui.clone(), host);
-    crate::shadowing::check_query(&context, query);
-    if !query.lookups.is_empty() {
-        context.fit_limits_to_machine();
-    }
     let format = if query.reduces() && !query.has_groups() { RowFormat::Ndjson } else { RowFormat::Arrow };
-    let (query, config) = (Query { format, ..query.clone() }, context.config());
-    crate::parse::check_lookup_keys(&query).ok()?;
-    let PreparedJob { mut spec, tables: _open, .. } = context.table_opener().prepare_in_process(&query, config).ok()?;
+    let (query, mut config) = (Query { format, ..query.clone() }, &known.loaded.config);
+    let attached = if config.functions.define.is_empty() { prepare_attached(&query, &table, config) } else { None };
+    let mut context;
+    let (mut spec, _open) = if let Some(spec) = attached {
+        (spec, JobTables::default())
+    } else {
+        context = context_of(known.sources.clone(), known.loaded.clone(), ui.clone(), host);
+        crate::shadowing::check_query(&context, &query);
+        if !query.lookups.is_empty() {
+            context.fit_limits_to_machine();
+        }
+        config = context.config();
+        crate::parse::check_lookup_keys(&query).ok()?;
+        let PreparedJob { spec, tables, .. } = context.table_opener().prepare_in_process(&query, config).ok()?;
+        (spec, tables)
+    };
     let run = PlainRun { ui, config, host, runner: ShardRunner::new(table, &spec, config, host, threads)? };
+    if !outline::may_have_totals(&spec, &config.limits.formula) {
+        return run.run(run.plan(spec, query.limit)?, key);
+    }
     let (limits, mut key) = (&config.limits.formula, key);
     while let Some(pass) = TotalsPass::next(&spec, limits).ok()? {
         pass.bind(&mut spec, &run.reduce(&pass.job, &mut None)?.0, limits).ok()?;
@@ -111,7 +125,8 @@ impl PlainRun<'_> {
     /// Plans a job whose totals are bound.
     fn plan(&self, mut spec: JobSpec, limit: Option<u64>) -> Option<MemoryPlan> {
         let (limits, mut warnings) = (&self.config.limits.formula, self.ui.given_warnings());
-        self.host.adapt(&mut spec, limit.is_some(), limits).ok()?;
+        let output = outline::output_layout(&spec);
+        self.host.adapt(&mut spec, limit.is_some(), output, limits).ok()?;
         if !spec.sort.is_empty() {
             warnings.extend(self.column_warnings(&spec)?);
         }

@@ -1,20 +1,22 @@
 //! Evaluates numeric formulas on the table's columns in place, and writes their values into the result's.
 //!
-//! This handles blocks in which no row fails, and in which a null only makes the formulas that read it null. An ordinary
-//! shard continues from the first other block.
+//! This handles blocks in which no row fails, and in which a null only makes the formulas that read it null. The
+//! condition may treat nulls in any way. An ordinary shard continues from the first other block.
 
 use super::collect::{CollectedColumn, ShardCollector};
-use super::input::{MemoryInput, ScanValues};
+use super::input::{MemoryInput, ScanValues, ShardValues};
+use super::nulls::{ConditionColumn, is_false_for_nan, kept_nulls};
+use super::sums::ShardSums;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type, Int32Type, Int64Type};
 use arrow_array::{Array, ArrayRef, BooleanArray, Int64Array};
 use arrow_buffer::{BooleanBuffer, NullBuffer};
 use arrow_schema::DataType;
 use bytemuck::{cast_slice, cast_slice_mut};
-use quipu_calc::engine::{Engine, InputSlice};
-use quipu_calc::ir::{BinaryOperation, Comparison, Operation, TypedFormula};
+use quipu_calc::engine::{Engine, InputSlice, Plan};
+use quipu_calc::ir::{Instruction, Operation};
 use quipu_calc::program::{SlicePlan, SliceStep};
-use quipu_calc::table::columnar::{fill, packed_flags};
+use quipu_calc::table::columnar::{MemoryTable, fill, packed_flags};
 use quipu_calc::table::render::arrow_type;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::Column;
@@ -28,6 +30,7 @@ const CHUNK_ROWS: u64 = 2 * BLOCK_ROWS;
 /// What one shard keeps for one step.
 #[derive(Default)]
 struct StepState {
+    /// `None` for a formula whose values the step that it copies writes.
     engine: Option<Engine>,
     /// The output column that takes the values.
     output: Option<usize>,
@@ -38,6 +41,8 @@ struct StepState {
     array: Option<ArrayRef>,
     /// Computed values that have no space in the result.
     scratch: Vec<u64>,
+    /// For a running sum of ints, its last value and the nulls of the current rows.
+    sums: (Option<i64>, Option<NullBuffer>),
 }
 
 pub(super) struct SliceRun<'a> {
@@ -51,17 +56,17 @@ impl SliceRun<'_> {
     pub(super) fn run(&self, rows: &mut Range<u64>, out: &mut ShardCollector<'_>) -> Option<()> {
         let mut states = self.states(out)?;
         // A scan holds its values block by block.
-        let chunk_rows = if self.scans.is_empty() { CHUNK_ROWS } else { BLOCK_ROWS };
+        let is_held = self.scans.iter().any(|(_, values)| matches!(values, ShardValues::Held(_)));
+        let chunk_rows = if is_held { BLOCK_ROWS } else { CHUNK_ROWS };
         while !rows.is_empty() {
             let own = rows.start..rows.end.min(rows.start + chunk_rows);
             let mut booleans = self.evaluate(&own, &mut states, out)?;
             // The search for NaN comes second, when the columns are in the cache.
             let mut nulls = self.nulls(&states)?;
             self.input.control.check().ok()?;
-            let kept = match self.plan.condition.map(|step| (booleans[step].take(), &nulls[step])) {
+            let kept = match self.plan.condition {
                 None => BooleanBuffer::new_set((own.end - own.start) as usize),
-                Some((holds, None)) => holds?,
-                Some((holds, Some(valid))) => &holds? & valid.inner(),
+                Some(step) => self.kept(step, booleans[step].take()?, &mut states, &nulls)?,
             };
             let column = |step: &usize| match (booleans[*step].take(), nulls[*step].take()) {
                 (Some(values), nulls) => CollectedColumn::Array(Arc::new(BooleanArray::new(values, nulls))),
@@ -77,7 +82,7 @@ impl SliceRun<'_> {
     fn states(&self, out: &ShardCollector<'_>) -> Option<Vec<StepState>> {
         let mut states = Vec::<StepState>::new();
         for (index, step) in self.plan.steps.iter().enumerate() {
-            let output = self.plan.outputs[..out.fields.len()].iter().position(|own| *own == index);
+            let mut output = self.plan.outputs[..out.fields.len()].iter().position(|own| *own == index);
             let mut engine = None;
             if let SliceStep::Formula(plan, reads) = step {
                 let ty = arrow_type(plan.slice_type()?);
@@ -90,11 +95,23 @@ impl SliceRun<'_> {
                     states[*read].is_read = true;
                     states[*read].needs_nulls |= !(is_required && is_false_for_nan(typed, column));
                 }
-                engine = Some(Engine::new(plan));
+                match copied_step(step).filter(|read| self.sums_of(&self.plan.steps[*read]).is_some()) {
+                    Some(read) if states[read].output.is_none() => states[read].output = output.take(),
+                    _ => engine = Some(Engine::new(plan)),
+                }
             }
             states.push(StepState { engine, output, ..StepState::default() });
         }
         Some(states)
+    }
+
+    fn scan_named(&self, name: &str) -> Option<&ShardValues> {
+        self.scans.iter().find(|(scan, _)| scan.name == name).map(|(_, values)| values)
+    }
+
+    fn sums_of(&self, step: &SliceStep) -> Option<&ShardSums> {
+        let SliceStep::Window(name, call, _) = step else { return None };
+        if let ShardValues::Sums(calls) = self.scan_named(name)? { calls.get(*call) } else { None }
     }
 
     /// Runs all steps as if no value were null. Returns the values of those that compute booleans.
@@ -108,16 +125,23 @@ impl SliceRun<'_> {
         let mut spaces = Vec::from_iter(out.spaces.iter_mut().map(|space| Some(&mut space.as_mut()?[..len])));
         let (mut values, mut booleans) = (Vec::<InputSlice<'_>>::with_capacity(states.len()), vec![None; states.len()]);
         for ((step, state), booleans) in self.plan.steps.iter().zip(states).zip(&mut booleans) {
-            let StepState { engine, output, is_read, array, scratch, .. } = state;
+            let StepState { engine, output, is_read, array, scratch, sums: (last, nulls), .. } = state;
             let space = output.and_then(|column| spaces[column].take());
             let own = match step {
                 SliceStep::Column { index, ty, .. } => {
                     slice_of(array.insert(readable(self.input.table.stored(*index, rows)?, *ty)?))
                 }
-                SliceStep::Window(name, call, ty) => {
-                    let (_, scan) = self.scans.iter().find(|(scan, _)| scan.name == *name)?;
-                    slice_of(array.insert(readable(scan.column_of_rows(*call, rows)?, *ty)?))
-                }
+                SliceStep::Window(name, call, ty) => match self.scan_named(name)? {
+                    ShardValues::Held(held) => {
+                        slice_of(array.insert(readable(held.column_of_rows(*call, rows)?, *ty)?))
+                    }
+                    ShardValues::Sums(calls) => {
+                        let space = space.unwrap_or_else(|| resized(scratch, len));
+                        *nulls = calls[*call].write(rows, last, cast_slice_mut(space));
+                        InputSlice::Bits(space)
+                    }
+                },
+                SliceStep::Formula(..) if engine.is_none() => values[copied_step(step)?],
                 SliceStep::RowNumber if *is_read || space.is_some() => {
                     let (space, first) = (space.unwrap_or_else(|| resized(scratch, len)), rows.start + 1);
                     space.iter_mut().zip(first..first + len as u64).for_each(|(cell, number)| *cell = number);
@@ -142,22 +166,21 @@ impl SliceRun<'_> {
         Some(booleans)
     }
 
-    /// Returns the nulls of each step, or `None` if a null may have a result that is not null.
+    /// Returns the nulls of each step, or `None` if a null may have a result that is not null. For the condition, they
+    /// are the rows in which it reads a null.
     fn nulls(&self, states: &[StepState]) -> Option<Vec<Option<NullBuffer>>> {
         let mut all = Vec::<Option<NullBuffer>>::with_capacity(states.len());
-        for (step, StepState { array, needs_nulls, .. }) in self.plan.steps.iter().zip(states) {
+        for (step, StepState { array, needs_nulls, sums, .. }) in self.plan.steps.iter().zip(states) {
             let mut nulls = None;
             match step {
                 SliceStep::Column { index, is_filled, .. } if *needs_nulls || *is_filled => {
                     nulls = self.input.table.nulls_of(*index, array.as_ref()?);
                 }
+                SliceStep::Window(..) if array.is_none() => nulls.clone_from(&sums.1),
                 SliceStep::Column { .. } | SliceStep::Window(..) => nulls = array.as_ref()?.nulls().cloned(),
                 SliceStep::Formula(plan, reads) => {
                     for (column, step) in reads.iter().enumerate().filter(|(_, step)| all[**step].is_some()) {
-                        let is_strict =
-                            plan.vectorised()?.reads().iter().any(|own| own.column == column && own.is_strict);
-                        let is_rejected = self.plan.condition == Some(all.len()) && self.plan.required.contains(step);
-                        if !is_strict && !is_rejected {
+                        if !is_strict(plan, column) && self.plan.condition != Some(all.len()) {
                             return None;
                         }
                         nulls = NullBuffer::union(nulls.as_ref(), all[*step].as_ref());
@@ -173,18 +196,75 @@ impl SliceRun<'_> {
         }
         Some(all)
     }
+
+    /// Returns the rows that the condition keeps, given those in which it `holds` if no value is null.
+    fn kept(
+        &self,
+        step: usize,
+        holds: BooleanBuffer,
+        states: &mut [StepState],
+        nulls: &[Option<NullBuffer>],
+    ) -> Option<BooleanBuffer> {
+        let (SliceStep::Formula(plan, reads), Some(valid)) = (&self.plan.steps[step], &nulls[step]) else {
+            return Some(holds);
+        };
+        let kept = &holds & valid.inner();
+        let rejects_nulls = |(column, read): (usize, &usize)| {
+            nulls[*read].is_none() || is_strict(plan, column) || self.plan.required.contains(read)
+        };
+        if reads.iter().enumerate().all(rejects_nulls) {
+            return Some(kept);
+        }
+        let (earlier, own) = states.split_at_mut(step);
+        // A required column may not have been searched for NaN yet.
+        let complete = |read: &usize| match (&self.plan.steps[*read], &earlier[*read]) {
+            (SliceStep::Column { index, .. }, StepState { needs_nulls: false, array: Some(array), .. }) => {
+                self.input.table.nulls_of(*index, array)
+            }
+            _ => nulls[*read].clone(),
+        };
+        let nulls = Vec::from_iter(reads.iter().map(complete));
+        let column = |(read, index): (&usize, usize)| {
+            let (SliceStep::Column { ty, .. } | SliceStep::Window(_, _, ty)) = self.plan.steps[*read] else {
+                return None;
+            };
+            Some(ConditionColumn { values: slice_of(earlier[*read].array.as_ref()?), ty, nulls: nulls[index].as_ref() })
+        };
+        let columns = reads.iter().zip(0..).map(column).collect::<Option<Vec<_>>>()?;
+        Some(&kept | &kept_nulls(own[0].engine.as_mut()?, &columns, valid)?)
+    }
 }
 
-/// Returns whether a formula is a comparison that no NaN in `column` satisfies.
-fn is_false_for_nan(typed: &TypedFormula, column: usize) -> bool {
-    let operation = |register: u32| typed.instructions()[register as usize].operation;
-    let is_column = |register: u32| matches!(operation(register), Operation::Input(input) if typed.inputs()[input as usize].column == column);
-    typed.results().iter().all(|result| match operation(*result) {
-        Operation::Binary(BinaryOperation::CompareFloat(comparison), a, b) => {
-            comparison != Comparison::NotEqual && (is_column(a) || is_column(b))
-        }
-        _ => false,
-    })
+/// Returns whether a null in a formula's `column` always makes its value null.
+fn is_strict(plan: &Plan, column: usize) -> bool {
+    plan.vectorised().is_some_and(|typed| typed.reads().iter().any(|own| own.column == column && own.is_strict))
+}
+
+/// Returns the step whose values and nulls a formula copies, if it does nothing else.
+fn copied_step(step: &SliceStep) -> Option<usize> {
+    let SliceStep::Formula(plan, reads) = step else { return None };
+    let typed = plan.vectorised()?;
+    let ([Instruction { operation: Operation::Input(0), .. }], [read]) = (typed.instructions(), &reads[..]) else {
+        return None;
+    };
+    (!typed.inputs()[0].nulls && is_strict(plan, 0)).then_some(*read)
+}
+
+/// Returns `rows` of a plan's `output` column, if that is a copy of ints in the table.
+pub(super) fn stored_output(
+    plan: &SlicePlan,
+    output: usize,
+    table: &MemoryTable,
+    rows: &Range<u64>,
+) -> Option<ArrayRef> {
+    let source = &plan.steps[copied_step(&plan.steps[plan.outputs[output]])?];
+    let SliceStep::Column { index, ty: ColumnType::Int, is_filled: false } = source else { return None };
+    let ints = readable(table.stored(*index, rows)?, ColumnType::Int)?;
+    let narrow = ints.as_primitive_opt::<Int32Type>();
+    Some(
+        narrow
+            .map_or_else(|| Arc::clone(&ints), |narrow| Arc::new(narrow.unary::<_, Int64Type>(i64::from)) as ArrayRef),
+    )
 }
 
 fn resized(scratch: &mut Vec<u64>, len: usize) -> &mut [u64] {

@@ -4,6 +4,7 @@
 
 mod arrow_rows;
 mod coded;
+mod encoder;
 mod plan;
 mod sources;
 

@@ -88,7 +88,7 @@ impl ColumnSources {
             if may_defer
                 && !column.is_output
                 && column.ty == ColumnType::String
-                && let Some(coded) = CodedColumn::new(slice, stored)
+                && let Some(coded) = CodedColumn::new(slice, stored, &plan.memory)
             {
                 return ArraySource::Coded(coded);
             }

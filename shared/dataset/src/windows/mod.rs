@@ -23,7 +23,7 @@ pub use scan::{ChunkSink, PartitionScan, ScanInput};
 
 use crate::encode::decode_messages;
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, UInt32Array};
+use arrow_array::{Array, ArrayRef, BooleanArray, Int64Array, RecordBatch, UInt32Array};
 use arrow_ipc::writer::StreamWriter;
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{ArrowError, Schema, SortOptions};
@@ -237,4 +237,19 @@ pub fn values_within(
     let held = held.iter().flat_map(|values| values.within(value_keys(scan, rows)));
     let values = window_values(&scan.types, &Vec::from_iter(decoded.iter().flatten().chain(held)), rows);
     Ok(Arc::new(LoadedLookup::from_window_values(scan.lookup.clone(), values).with_failures(Arc::clone(failures))))
+}
+
+/// Like [`values_of`], given the values of each call for all of the input `rows`.
+///
+/// # Errors
+/// If `calls` do not have the scan's types.
+pub fn values_of_calls(
+    scan: &WindowScan,
+    rows: &Range<u64>,
+    mut calls: Vec<ArrayRef>,
+) -> Result<Arc<LoadedLookup>, WindowError> {
+    calls.insert(0, Arc::new(Int64Array::from_iter_values(rows.clone().map(|row| row.cast_signed() + 1))));
+    let all = NumberedRows::new(&[RecordBatch::try_new(Arc::clone(&scan.types), calls)?])?;
+    let values = window_values(&scan.types, &Vec::from_iter(&all), rows);
+    Ok(Arc::new(LoadedLookup::from_window_values(scan.lookup.clone(), values)))
 }

@@ -1,7 +1,7 @@
 //! The states of one aggregator for all groups, and the loops that add a block to them.
 
 use super::leaders::Leaders;
-use super::totals::Totals;
+use super::totals::{Needs, Totals};
 use super::word_log::WordLog;
 use super::{AggregateResult, AggregateRows, Aggregator, NO_GROUP, Numeric, PassNeed};
 use crate::ReduceError;
@@ -145,7 +145,16 @@ impl<L: Aggregator> AggregatorStates<L> {
     /// Adds a block to the running totals. Returns `None`, and adds nothing, if the aggregator uses no totals or the
     /// block's values have an unsupported type or are too large.
     fn push_totals(&mut self, rows: &AggregateRows<'_>, groups: &[u32]) -> Option<()> {
-        let terms = self.totals.terms(L::NEEDS?, [&rows.values.column, &rows.second.column], groups.len())?;
+        let (needs, first, second) = (L::NEEDS?, &rows.values.column, &rows.second.column);
+        let included;
+        let terms = match (self.totals.terms(needs, [first, second], groups.len()), first) {
+            // An excluded row has an arbitrary value, such as NaN.
+            (None, Column::Float(all)) if needs == Needs::Sum && groups.contains(&NO_GROUP) => {
+                included = Column::Float(zero_excluded(all, groups));
+                self.totals.terms(needs, [&included, second], groups.len())?
+            }
+            (terms, _) => terms?,
+        };
         if !self.totals.accepts(&terms) {
             self.move_totals();
         }
@@ -205,7 +214,7 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
         }
         let mut groups = groups.map_or_else(|| vec![0; states[0].len()].into(), Cow::Borrowed);
         if !is_whole {
-            states.iter().for_each(|states| exclude_invalid(groups.to_mut(), states));
+            states.iter().for_each(|states| groups = without_invalid(&groups, states).into());
         }
         if let Some(mut words) = self.aggregator.words(column) {
             if groups.contains(&NO_GROUP) {
@@ -280,12 +289,16 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     }
 }
 
-/// Sets the group of each row without a value to [`NO_GROUP`].
-#[multiversion::multiversion(targets("x86_64+avx2"))]
-fn exclude_invalid(groups: &mut [u32], states: &[RowState]) {
-    for (group, state) in groups.iter_mut().zip(states) {
-        *group |= u32::from(*state != RowState::Valid).wrapping_mul(NO_GROUP);
-    }
+/// Returns `groups` with [`NO_GROUP`] for each row without a value. In place, this would compile to slow masked stores.
+fn without_invalid(groups: &[u32], states: &[RowState]) -> Vec<u32> {
+    let group = |(group, state): (&u32, &RowState)| group | u32::from(*state != RowState::Valid).wrapping_mul(NO_GROUP);
+    groups.iter().zip(states).map(group).collect()
+}
+
+/// Returns `values` with 0 for each row without a group.
+fn zero_excluded(values: &[f64], groups: &[u32]) -> Vec<f64> {
+    let value = |(x, group): (&f64, &u32)| f64::from_bits(x.to_bits() & u64::from(*group != NO_GROUP).wrapping_neg());
+    values.iter().zip(groups).map(value).collect()
 }
 
 /// Removes the rows that have no group, without a branch for each row.

@@ -1,6 +1,7 @@
 //! Finds the groups of a few short strings without encoding them, in a direct-mapped cache of the hash table.
 
 use crate::aggregators::NO_GROUP;
+use std::hint::select_unpredictable;
 
 /// With more groups than this, too many of them share a slot.
 pub(super) const GROUPS_MAX: usize = SLOTS / 4;
@@ -39,6 +40,7 @@ impl RecentTexts {
     pub(super) fn groups_of(
         &mut self,
         (buffer, spans): (&str, &[(usize, usize)]),
+        nulls: Option<&[bool]>,
         look_up: impl FnOnce(&[usize]) -> Vec<u32>,
     ) -> Vec<u32> {
         // Every key ends with padding, so zeros match none.
@@ -50,12 +52,22 @@ impl RecentTexts {
                 _ => missed.push(row),
             }
         }
+        let is_null = |row: usize| nulls.is_some_and(|nulls| nulls[row]);
+        // A null has an arbitrary span. The first one is looked up for all.
+        let first_null = nulls.and_then(|nulls| nulls.iter().position(|null| *null));
+        if let Some(first) = first_null {
+            missed.retain(|row| !is_null(*row));
+            missed.insert(missed.partition_point(|row| *row < first), first);
+        }
         for (row, group) in missed.iter().zip(look_up(&missed)) {
             groups[*row] = group;
-            if let Some((slot, key)) = padded(buffer, spans[*row]) {
+            if !is_null(*row)
+                && let Some((slot, key)) = padded(buffer, spans[*row])
+            {
                 slots[slot] = (key.to_le_bytes(), group);
             }
         }
-        groups
+        let Some((nulls, of_null)) = nulls.zip(first_null.map(|row| groups[row])) else { return groups };
+        groups.iter().zip(nulls).map(|(group, null)| select_unpredictable(*null, of_null, *group)).collect()
     }
 }

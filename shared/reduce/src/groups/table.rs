@@ -193,13 +193,13 @@ impl KeyTable {
             return groups;
         }
         let are_valid = crate::kernels::count_valid(states) == states.len();
-        if let [KeyColumn { column: Column::String(texts @ Texts::Plain(list)), nulls: None }] = keys
+        if let [KeyColumn { column: Column::String(texts @ Texts::Plain(list)), nulls }] = keys
             && are_valid
             && texts.longest() <= recent::TEXT_BYTES_MAX
             && (1..=recent::GROUPS_MAX).contains(&self.len())
         {
             let mut recent = std::mem::take(&mut self.recent);
-            let groups = recent.groups_of(list.parts(), |rows| self.look_up(keys, rows, false));
+            let groups = recent.groups_of(list.parts(), *nulls, |rows| self.look_up(keys, rows, false));
             self.recent = recent;
             return groups;
         }
