@@ -12,10 +12,11 @@ use arrow_schema::{ArrowError, DataType, Schema};
 use bytemuck::{Pod, cast_slice, cast_slice_mut};
 use multiversion::multiversion;
 use pyo3::prelude::*;
-use quipu_kernel::prefetch::prefetch_line;
+use quipu_kernel::prefetch::{LINE_BYTES, prefetch_line};
 use quipu_run::in_memory::ResultBuffer;
 use quipu_spec::error::Code;
 use std::cell::Cell;
+use std::marker::PhantomData;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -29,8 +30,13 @@ const MORSEL_SPAN_MAX: usize = 128 * 1024;
 const CUT_ROWS: usize = 4096;
 /// Strings up to this length are copied with the bytes after them, so that no branch depends on their length.
 const SHORT_BYTES: usize = 16;
+/// The same for a column of longer strings.
+const MEDIUM_BYTES: usize = 48;
 /// The prefetch distance, in output rows.
-const ROWS_AHEAD: usize = 128;
+const ROWS_AHEAD: usize = 64;
+/// A morsel's column is gathered in this many parts, which take turns of `TURN_ROWS` rows.
+const STREAMS: usize = 4;
+const TURN_ROWS: usize = 16;
 
 thread_local! {
     /// The indexes of a morsel's rows, which stay in the cache of one core.
@@ -87,14 +93,29 @@ fn gather(values: &[u8], indexes: &[u64], out: &mut [u8]) {
 fn gather_words<const N: usize>(words: &[u64], indexes: &[u64], out: &mut [u8]) {
     let values = words.as_chunks::<N>().0;
     let value = |index: &u64| values[*index as usize];
-    let ahead = indexes.get(ROWS_AHEAD..).unwrap_or_default();
-    let (most, rest) = cast_slice_mut::<u8, u64>(out).split_at_mut(N * ahead.len());
-    let prefetching = |(index, later): (&u64, &u64)| {
-        prefetch_line(values.as_ptr().wrapping_add(*later as usize).addr());
-        value(index)
-    };
-    write_uncached(most, indexes.iter().zip(ahead).map(prefetching));
-    write_uncached(rest, indexes[ahead.len()..].iter().map(value));
+    let (out, mut stores) = (cast_slice_mut::<u8, u64>(out).as_chunks_mut::<N>().0, UncachedStores::default());
+    // Memory is read faster in several streams than in one. They take turns at writing whole cache lines.
+    let first = out.as_ptr().align_offset(LINE_BYTES).min(out.len());
+    let turns = (out.len() - first).saturating_sub(ROWS_AHEAD) / (STREAMS * TURN_ROWS);
+    let (head, rest) = out.split_at_mut(first);
+    let (mut most, tail) = rest.split_at_mut(STREAMS * turns * TURN_ROWS);
+    let mut streams = [(); STREAMS].map(|()| {
+        most.split_off_mut(..turns * TURN_ROWS).unwrap_or_default().as_chunks_mut::<TURN_ROWS>().0.iter_mut()
+    });
+    for turn in 0..turns {
+        for (stream, cells) in streams.iter_mut().enumerate() {
+            let own = &indexes[first + (stream * turns + turn) * TURN_ROWS..][..ROWS_AHEAD + TURN_ROWS];
+            let Some(cells) = cells.next() else { continue };
+            for (row, cell) in cells.iter_mut().enumerate() {
+                if N > 1 || row % 2 == 0 {
+                    prefetch_line(values.as_ptr().wrapping_add(own[ROWS_AHEAD + row] as usize).addr());
+                }
+                stores.write(cell, value(&own[row]));
+            }
+        }
+    }
+    head.iter_mut().zip(indexes).for_each(|(cell, index)| *cell = value(index));
+    tail.iter_mut().rev().zip(indexes.iter().rev()).for_each(|(cell, index)| *cell = value(index));
 }
 
 #[inline(never)]
@@ -127,13 +148,15 @@ impl KeptRows {
             let parts = (0..self.len).step_by(MORSEL_ROWS).map(|start| start..self.len.min(start + MORSEL_ROWS));
             return parts.map(|part| (part.clone(), part.len())).collect();
         };
+        // Morsels shrink towards the end, so that the threads finish together.
+        let span_max = |start: usize| ((mask.len() - start) / 3).clamp(4 * CUT_ROWS, MORSEL_SPAN_MAX);
         let mut morsels = Vec::<(Range<usize>, usize)>::new();
         for start in (0..mask.len()).step_by(CUT_ROWS) {
             let end = mask.len().min(start + CUT_ROWS);
             let count = mask.inner().count_set_bits_offset(mask.offset() + start, end - start);
             match morsels.last_mut() {
                 _ if count == 0 => {}
-                Some((part, rows)) if *rows < MORSEL_ROWS && end - part.start <= MORSEL_SPAN_MAX => {
+                Some((part, rows)) if *rows < MORSEL_ROWS && end - part.start <= span_max(part.start) => {
                     (part.end, *rows) = (end, *rows + count);
                 }
                 _ => morsels.push((start..end, count)),
@@ -180,7 +203,7 @@ impl KeptRows {
             let indexes = &mut buffer[..rows];
             self.write_indexes(part, indexes);
             if adds_indexes && let Some(space) = spaces.pop() {
-                write_uncached(cast_slice_mut(space), indexes.iter().map(|index| [*index]));
+                write_uncached(cast_slice_mut(space), indexes.iter().copied());
             }
             for (values, space) in fixed.iter().flat_map(|own| &own.columns).zip(spaces) {
                 gather(values, indexes, space);
@@ -279,30 +302,38 @@ impl KeptRows {
     }
 }
 
-/// Fills `out` with non-temporal stores, which do not load its old contents from memory first.
+/// Makes non-temporal stores, which do not load the old contents from memory first. Dropping it completes them.
+#[derive(Default)]
+struct UncachedStores<'a>(PhantomData<&'a mut u64>);
+
+#[allow(unsafe_code, reason = "non-temporal stores have no safe interface")]
+impl<'a> UncachedStores<'a> {
+    #[inline(always)]
+    fn write<const N: usize>(&mut self, cells: &'a mut [u64; N], words: [u64; N]) {
+        #[cfg(not(target_arch = "x86_64"))]
+        cells.copy_from_slice(&words);
+        #[cfg(target_arch = "x86_64")]
+        for (cell, word) in cells.iter_mut().zip(words) {
+            // SAFETY: the cell is borrowed exclusively until the fence, which also runs on a panic.
+            unsafe { std::arch::x86_64::_mm_stream_si64(std::ptr::from_mut(cell).cast(), word.cast_signed()) }
+        }
+    }
+}
+
+#[cfg(target_arch = "x86_64")]
+#[allow(unsafe_code, reason = "non-temporal stores have no safe interface")]
+impl Drop for UncachedStores<'_> {
+    fn drop(&mut self) {
+        // SAFETY: every x86-64 processor has SSE.
+        unsafe { std::arch::x86_64::_mm_sfence() }
+    }
+}
+
 #[inline(always)]
-fn write_uncached<const N: usize>(out: &mut [u64], values: impl Iterator<Item = [u64; N]>) {
-    let pairs = out.as_chunks_mut::<N>().0.iter_mut().zip(values);
-    #[cfg(not(target_arch = "x86_64"))]
-    pairs.for_each(|(cells, words)| *cells = words);
-    #[cfg(target_arch = "x86_64")]
-    #[allow(unsafe_code, reason = "non-temporal stores have no safe interface")]
-    {
-        use std::arch::x86_64::{_mm_sfence, _mm_stream_si64};
-        struct StoreFence;
-        impl Drop for StoreFence {
-            fn drop(&mut self) {
-                // SAFETY: every x86-64 processor has SSE.
-                unsafe { _mm_sfence() }
-            }
-        }
-        let _fence = StoreFence;
-        for (cells, words) in pairs {
-            for (cell, word) in cells.iter_mut().zip(words) {
-                // SAFETY: the cell is borrowed exclusively until the fence, which also runs on a panic.
-                unsafe { _mm_stream_si64(std::ptr::from_mut(cell).cast(), word.cast_signed()) }
-            }
-        }
+fn write_uncached(out: &mut [u64], values: impl Iterator<Item = u64>) {
+    let mut stores = UncachedStores::default();
+    for (cell, value) in out.iter_mut().zip(values) {
+        stores.write(std::array::from_mut(cell), [value]);
     }
 }
 
@@ -405,6 +436,8 @@ fn take_texts(runs: &[RowRun<'_>], column: usize, len: usize) -> ArrayRef {
     }
     let ends = offsets.values_mut::<i64>();
     ends[0] = 0;
+    let copy_texts =
+        if estimate <= len * SHORT_BYTES * 3 / 4 { copy_texts::<SHORT_BYTES> } else { copy_texts::<MEDIUM_BYTES> };
     let mut copy = |capacity: usize| {
         let (mut bytes, mut done) = (ResultBuffer::new(capacity), 0);
         for (run, texts) in sources() {
@@ -426,20 +459,20 @@ fn take_texts(runs: &[RowRun<'_>], column: usize, len: usize) -> ArrayRef {
 
 /// Continues the offsets in `ends`, of which the first is set, and copies those strings to `out` that fit.
 #[inline(never)]
-fn copy_texts(run: &RowRun<'_>, texts: &LargeStringArray, ends: &mut [i64], out: &mut [u8]) {
+fn copy_texts<const N: usize>(run: &RowRun<'_>, texts: &LargeStringArray, ends: &mut [i64], out: &mut [u8]) {
     let (source, offsets, mut at) = (texts.value_data(), texts.value_offsets(), ends[0] as usize);
     let (starts, stops) = (&offsets[..offsets.len() - 1], &offsets[1..]);
     let end = move |row: usize| {
         let (text, len) = (&source[starts[row] as usize..], stops[row].wrapping_sub(starts[row]) as usize);
         match out.get_mut(at..) {
-            Some(space) if len <= SHORT_BYTES && text.len() >= SHORT_BYTES && space.len() >= SHORT_BYTES => {
-                space[..SHORT_BYTES].copy_from_slice(&text[..SHORT_BYTES]);
+            Some(space) if len <= N && text.len() >= N && space.len() >= N => {
+                space[..N].copy_from_slice(&text[..N]);
             }
             Some(space) if len <= space.len() => copy_exactly(&text[..len], space),
             _ => {}
         }
         at = at.wrapping_add(len);
-        [at as u64]
+        at as u64
     };
     write_uncached(cast_slice_mut(&mut ends[1..]), run.offsets().map(end));
 }

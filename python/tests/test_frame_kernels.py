@@ -135,3 +135,30 @@ def test_nulls_and_booleans_are_taken_as_polars_does(options: dict[str, Any]) ->
     frame = frame.with_columns((frame["x"] > 0).alias(""), c=frame["n"].cast(str).cast(pl.Categorical), k=texts)
     frame = frame.with_columns(d=frame["n"].cast(pl.Duration("ms")), e=pl.concat_list("n"), one=1).rechunk()[3:]
     assert_frame_equal(quipu.map(frame, **options), frame.filter("q") if "where" in options else frame.reverse())
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        'k == ""',
+        'k != "aaaaaaaa" && x > 0',
+        'k == "aaaaaaaaa" || k == "aaaaaaaaaaaaa"',
+        'k in ("é", "a", "baaaaaaaaaaaaaaa")',
+        'k > "aa" && starts_with(k, "a")',
+        'k == "a" || x > 0',
+    ],
+)
+def test_condition_on_text_equals_one_on_a_cluster(condition: str) -> None:
+    texts = [*(first + "a" * length for first in "ab" for length in range(17)), "é", "a\0", "", "a"]
+    for own in (texts, [None, *texts]):
+        table = {"x": [np.nan, *np.sin(range(len(own) - 1))], "i": range(len(own))}
+        expected = quipu.map({"k": own, **table}, where=condition, select="i", name="n").to_pydict()
+        for kind in (pa.string(), pa.large_string(), pa.string_view(), pa.dictionary(pa.int8(), pa.string())):
+            keys = pa.array(["?", *own], kind)[1:]
+            assert quipu.map({"k": keys, **table}, where=condition, select="i").to_pydict() == expected, kind
+
+
+@pytest.mark.parametrize("kind", [pa.string(), pa.string_view()], ids=str)
+def test_condition_refuses_overlong_text(kind: pa.DataType) -> None:
+    with pytest.raises(quipu.Error, match="bytes of text"):
+        quipu.map({"k": pa.array(["a", "x" * 40_000], kind)}, where='k == "a"')

@@ -1,7 +1,7 @@
 //! Predicates that compare a text column with constants. A formula reads their results as boolean inputs, so that it
 //! needs no string registers for them and can be compiled.
 
-use super::Comparison;
+use super::{Comparison, TypedFormula};
 
 /// A predicate on a text column.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +14,21 @@ pub enum TextTest {
     EndsWith(String),
     /// Membership in a list of constants.
     IsOneOf(Vec<String>),
+}
+
+impl TypedFormula {
+    /// Returns a formula that reads the results of its tests as boolean columns, which are numbered from `first`, and
+    /// for each of those the text column and its test. The formula does not compute which rows are null.
+    pub fn with_tests_as_columns(&self, first: usize) -> (Self, Vec<(usize, TextTest)>) {
+        let (mut formula, mut tests) = (Self { tests: Vec::new(), nulls: None, ..self.clone() }, Vec::new());
+        for input in &mut formula.inputs {
+            if let Some(test) = input.test.take() {
+                let column = std::mem::replace(&mut input.column, first + tests.len());
+                tests.push((column, self.tests[test].clone()));
+            }
+        }
+        (formula, tests)
+    }
 }
 
 impl TextTest {

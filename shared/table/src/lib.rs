@@ -56,8 +56,10 @@ pub use types::{apply_types, check_name, check_output_name, check_schema, column
 pub(crate) use fields::NestedNames;
 pub use json_record::standard_json;
 pub(crate) use json_record::{JsonCursor, KeySink, scan_object};
+#[doc(hidden)]
+pub use quipu_table_base::STRING_CELL_BYTES_MAX;
 pub(crate) use quipu_table_base::csv_record::{self, CsvCursor, Field};
-pub(crate) use quipu_table_base::{COLUMNS_MAX, HEADER_BYTES_MAX, STRING_CELL_BYTES_MAX, names, scan, shorten};
+pub(crate) use quipu_table_base::{COLUMNS_MAX, HEADER_BYTES_MAX, names, scan, shorten};
 
 use quipu_columnar::format_name;
 use quipu_spec::job::{TableFormat, TableSchema};

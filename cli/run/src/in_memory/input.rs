@@ -82,7 +82,7 @@ impl MemoryInput {
     ) -> Option<FailedRows> {
         if program
             .slice_plan()
-            .and_then(|plan| SliceRun { plan: &plan, input: self, scans }.run(&mut rows, &mut out))
+            .and_then(|plan| SliceRun { plan, input: self, scans }.run(&mut rows, &mut out))
             .is_some()
         {
             return Some(FailedRows::default());

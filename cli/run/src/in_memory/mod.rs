@@ -14,6 +14,7 @@ mod outline;
 mod shards;
 mod slices;
 mod sums;
+mod texts;
 mod windows;
 
 pub use buffer::ResultBuffer;

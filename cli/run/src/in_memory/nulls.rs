@@ -73,15 +73,14 @@ pub(super) struct ConditionColumn<'a> {
 
 impl ConditionColumn<'_> {
     fn gather(&self, rows: &[usize]) -> Option<Column> {
-        let bits = rows.iter().map(|row| match self.values {
-            // A null is 0, because NaN takes the slow path of math kernels.
-            _ if self.nulls.is_some_and(|valid| valid.is_null(*row)) => 0,
-            InputSlice::Bits(all) => all[*row],
-            InputSlice::Repeated(bits) => bits,
-            InputSlice::Float32(all) => f64::from(all[*row]).to_bits(),
-            InputSlice::Int32(all) => i64::from(all[*row]).cast_unsigned(),
-            InputSlice::Boolean(all) => all[*row].into(),
-        });
+        let rows = rows.iter();
+        let bits: Vec<u64> = match self.values {
+            InputSlice::Bits(all) => rows.map(|row| all[*row]).collect(),
+            InputSlice::Float32(all) => rows.map(|row| f64::from(all[*row]).to_bits()).collect(),
+            InputSlice::Int32(all) => rows.map(|row| i64::from(all[*row]).cast_unsigned()).collect(),
+            _ => return None,
+        };
+        let bits = bits.into_iter();
         let mut column = Column::from_type(self.ty);
         match &mut column {
             Column::Float(all) => all.extend(bits.map(f64::from_bits).map(quipu_calc::math::canonical)),

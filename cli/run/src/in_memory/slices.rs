@@ -7,6 +7,7 @@ use super::collect::{CollectedColumn, ShardCollector};
 use super::input::{MemoryInput, ScanValues, ShardValues};
 use super::nulls::{ConditionColumn, is_false_for_nan, kept_nulls};
 use super::sums::ShardSums;
+use super::texts::test_texts;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type, Int32Type, Int64Type};
 use arrow_array::{Array, ArrayRef, BooleanArray, Int64Array};
@@ -30,11 +31,13 @@ const CHUNK_ROWS: u64 = 2 * BLOCK_ROWS;
 /// What one shard keeps for one step.
 #[derive(Default)]
 struct StepState {
-    /// `None` for a formula whose values the step that it copies writes.
+    /// `None` for a formula that shares the values of the step that it copies.
     engine: Option<Engine>,
     /// The output column that takes the values.
     output: Option<usize>,
     is_read: bool,
+    /// Whether the step is a column of strings that a test reads.
+    is_tested: bool,
     /// Whether a formula needs to know which NaNs stand for null.
     needs_nulls: bool,
     /// The current rows of a column or a window function.
@@ -89,20 +92,33 @@ impl SliceRun<'_> {
                 if output.is_some_and(|column| *out.fields[column].data_type() != ty) {
                     return None;
                 }
+                let origin = self.origin(index);
+                if origin != index
+                    && self.sums_of(&self.plan.steps[origin]).is_some()
+                    && states[origin].output.is_none()
+                {
+                    states[origin].output = output.take();
+                }
+                if origin == index || output.is_some() || ty == DataType::Boolean {
+                    engine = Some(Engine::new(plan));
+                }
                 let typed = plan.vectorised()?;
                 for (column, read) in reads.iter().enumerate() {
                     let is_required = self.plan.condition == Some(index) && self.plan.required.contains(read);
-                    states[*read].is_read = true;
+                    states[self.origin(*read)].is_read |= engine.is_some();
                     states[*read].needs_nulls |= !(is_required && is_false_for_nan(typed, column));
                 }
-                match copied_step(step).filter(|read| self.sums_of(&self.plan.steps[*read]).is_some()) {
-                    Some(read) if states[read].output.is_none() => states[read].output = output.take(),
-                    _ => engine = Some(Engine::new(plan)),
-                }
+            } else if let SliceStep::Test(read, ..) = step {
+                states[*read].is_tested = true;
             }
             states.push(StepState { engine, output, ..StepState::default() });
         }
         Some(states)
+    }
+
+    /// Returns the step whose values `step` copies, directly or not, or else `step` itself.
+    fn origin(&self, step: usize) -> usize {
+        copied_step(&self.plan.steps[step]).map_or(step, |read| self.origin(read))
     }
 
     fn scan_named(&self, name: &str) -> Option<&ShardValues> {
@@ -125,9 +141,19 @@ impl SliceRun<'_> {
         let mut spaces = Vec::from_iter(out.spaces.iter_mut().map(|space| Some(&mut space.as_mut()?[..len])));
         let (mut values, mut booleans) = (Vec::<InputSlice<'_>>::with_capacity(states.len()), vec![None; states.len()]);
         for ((step, state), booleans) in self.plan.steps.iter().zip(states).zip(&mut booleans) {
-            let StepState { engine, output, is_read, array, scratch, sums: (last, nulls), .. } = state;
+            let StepState { engine, output, is_read, is_tested, array, scratch, sums: (last, nulls), .. } = state;
             let space = output.and_then(|column| spaces[column].take());
             let own = match step {
+                SliceStep::Column { index, .. } if *is_tested => {
+                    *array = Some(self.input.table.stored(*index, rows)?);
+                    InputSlice::Repeated(0)
+                }
+                SliceStep::Test(read, test, bytes_max) => {
+                    let SliceStep::Column { index, .. } = self.plan.steps[*read] else { return None };
+                    let flags = &mut cast_slice_mut::<_, u8>(resized(scratch, len.div_ceil(8)))[..len];
+                    test_texts(&self.input.table.stored(index, rows)?, test, *bytes_max, flags)?;
+                    InputSlice::Boolean(flags)
+                }
                 SliceStep::Column { index, ty, .. } => {
                     slice_of(array.insert(readable(self.input.table.stored(*index, rows)?, *ty)?))
                 }
@@ -186,7 +212,7 @@ impl SliceRun<'_> {
                         nulls = NullBuffer::union(nulls.as_ref(), all[*step].as_ref());
                     }
                 }
-                SliceStep::RowNumber | SliceStep::Unused => {}
+                SliceStep::RowNumber | SliceStep::Test(..) | SliceStep::Unused => {}
             }
             let nulls = nulls.filter(|nulls| nulls.null_count() > 0);
             if nulls.is_some() && matches!(step, SliceStep::Column { is_filled: true, .. }) {
@@ -214,6 +240,9 @@ impl SliceRun<'_> {
         };
         if reads.iter().enumerate().all(rejects_nulls) {
             return Some(kept);
+        }
+        if states.iter().any(|state| state.is_tested) {
+            return None;
         }
         let (earlier, own) = states.split_at_mut(step);
         // A required column may not have been searched for NaN yet.

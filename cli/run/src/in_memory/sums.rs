@@ -39,9 +39,16 @@ pub(super) struct ShardSums {
 #[multiversion(targets("x86_64+avx2"))]
 fn total_and_magnitude(terms: &[i64]) -> (i64, u64) {
     let (mut total, mut bits) = (0_i64, 0);
-    for term in terms {
-        (total, bits) = (total.wrapping_add(*term), bits | term ^ term >> 63);
+    let mut add = |term: i64| (total, bits) = (total.wrapping_add(term), bits | (term ^ (term >> 63)));
+    // Memory is read faster in several streams than in one.
+    let len = terms.len() / 4;
+    let [a, b, c, d] = [0, 1, 2, 3].map(|quarter| &terms[quarter * len..][..len]);
+    for (((a, b), c), d) in a.iter().zip(b).zip(c).zip(d) {
+        for term in [a, b, c, d] {
+            add(*term);
+        }
     }
+    terms[4 * len..].iter().copied().for_each(add);
     (total, bits.cast_unsigned() + 1)
 }
 

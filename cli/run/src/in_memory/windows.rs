@@ -7,7 +7,7 @@ use super::slices::stored_output;
 use super::sums::{ShardSums, only_int_sums};
 use arrow_array::{ArrayRef, RecordBatch};
 use parking_lot::{Condvar, Mutex};
-use quipu_calc::program::{JobProgram, SlicePlan};
+use quipu_calc::program::JobProgram;
 use quipu_calc::windows::{WindowPass, WindowScan};
 use quipu_dataset::windows::PartitionScan;
 use std::ops::Range;
@@ -32,8 +32,8 @@ struct RunningPass<'a> {
     scanned: AtomicU64,
     state: Mutex<PassState<'a>>,
     advanced: Condvar,
-    /// The pass's scan and the steps of its arguments, if it has [only sums of ints](only_int_sums).
-    summed: Option<(&'a WindowScan, Option<SlicePlan>)>,
+    /// The pass's scan, if it has [only sums of ints](only_int_sums).
+    summed: Option<&'a WindowScan>,
 }
 
 /// What a shard hands to the next one. A pass has either scans or sums.
@@ -48,10 +48,10 @@ impl<'a> ShardWindows<'a> {
     pub(super) fn new(program: &'a JobProgram, shards: u64, input: &'a MemoryInput) -> Option<Self> {
         let begin = |pass: &'a WindowPass| {
             let scan = |scan| PartitionScan::new(pass, scan).ok().filter(|scan| shards <= 1 || scan.is_streaming());
-            let summed = only_int_sums(pass).map(|scan| (scan, pass.arguments.slice_plan()));
+            let summed = only_int_sums(pass);
             let mut state = PassState::default();
             match summed {
-                Some((scan, _)) => state.sums = vec![None; scan.calls.len()],
+                Some(scan) => state.sums = vec![None; scan.calls.len()],
                 None => state.scans = pass.scans.iter().map(scan).collect::<Option<_>>()?,
             }
             Some(RunningPass {
@@ -82,7 +82,7 @@ impl<'a> ShardWindows<'a> {
         rows: &Range<u64>,
         earlier: &[ScanValues<'_>],
     ) -> Option<Vec<ShardValues>> {
-        let Some((scan, plan)) = &running.summed else {
+        let Some(scan) = running.summed else {
             let batches = [self.arguments(running.pass, rows, earlier)?];
             let advance = |scan: &mut PartitionScan<'_>| {
                 let values = scan.next_values(&batches, self.input.memory.budget()).ok()??;
@@ -90,8 +90,9 @@ impl<'a> ShardWindows<'a> {
             };
             return self.in_turn(running, rows, |state| state.scans.iter_mut().map(advance).collect());
         };
+        let plan = running.pass.arguments.slice_plan();
         let columns = scan.values.iter().map(|own| scan.columns[own.start]);
-        let stored = columns.clone().map(|column| stored_output(plan.as_ref()?, column, &self.input.table, rows));
+        let stored = columns.clone().map(|column| stored_output(plan?, column, &self.input.table, rows));
         let terms: Vec<ArrayRef> = if let Some(stored) = stored.collect() {
             self.input.control.add_rows(rows.end - rows.start);
             stored

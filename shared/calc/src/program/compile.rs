@@ -6,6 +6,7 @@ use super::filter::Filter;
 use super::formulas::{FormulaSet, Reduced};
 use super::results::ResultShape;
 use super::sensitivity::Sensitivity;
+use super::slices::SlicePlan;
 use super::sort_keys::HiddenKey;
 use super::totals::bind_windows;
 use super::uncertainty::{check_uncertainty, replicates_of};
@@ -34,7 +35,7 @@ use quipu_table::render::{
 use quipu_table::{check_formula_inputs, check_output_name, check_schema, check_text_output};
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The cost in nanoseconds of generating and reducing one value.
 const SOURCE_NS: f64 = 1.0;
@@ -152,6 +153,8 @@ pub struct JobProgram {
     pub(super) keyed_schema: Option<arrow_schema::SchemaRef>,
     /// The file of a columnar table.
     pub(super) file: OpenFile,
+    /// The result of [`Self::slice_plan`].
+    pub(super) slices: OnceLock<Option<SlicePlan>>,
     /// The name and type of every per-row variable, including those that are not loaded into blocks.
     pub(super) variables: Vec<(String, ColumnType)>,
     header: Vec<u8>,
@@ -227,6 +230,7 @@ impl JobProgram {
             output: None,
             keyed_schema: None,
             file: OpenFile::default(),
+            slices: OnceLock::new(),
             variables: Vec::new(),
             header: Vec::new(),
             reducers: None,

@@ -6,7 +6,9 @@ use super::formulas::{PlanReads, SetFormula};
 use super::sheet::ValueSource;
 use crate::row_number::{ROW_NUMBER, has_window_values};
 use quipu_engine::Plan;
+use quipu_ir::TextTest;
 use quipu_spec::job::ColumnType;
+use quipu_table::STRING_CELL_BYTES_MAX;
 use std::sync::Arc;
 
 /// More formulas are faster as the joined program of an ordinary shard.
@@ -45,6 +47,8 @@ pub enum SliceStep {
     RowNumber,
     /// A plan that has a [`Plan::slice_type`], and the step of each of its columns.
     Formula(Arc<Plan>, Vec<usize>),
+    /// A test of the strings of a column's step. It may fail for a string of more than the given bytes.
+    Test(usize, TextTest, usize),
     /// A value that only serves to find window values.
     Unused,
 }
@@ -52,7 +56,11 @@ pub enum SliceStep {
 impl JobProgram {
     /// Returns the job's steps, or `None` if it needs ordinary shards.
     #[doc(hidden)]
-    pub fn slice_plan(&self) -> Option<SlicePlan> {
+    pub fn slice_plan(&self) -> Option<&SlicePlan> {
+        self.slices.get_or_init(|| self.plan_slices()).as_ref()
+    }
+
+    fn plan_slices(&self) -> Option<SlicePlan> {
         let (set, types) = (self.formulas.as_ref()?, self.output_types()?);
         let written = set.formulas.iter().filter(|formula| formula.supplied.is_none());
         if set.formulas.len() > FORMULAS_MAX
@@ -70,16 +78,18 @@ impl JobProgram {
             // A slice cannot tell the ints of a mixed column from its floats.
             ValueSource::Formula(index) => set.formulas[index].value_type().one().and(Some(inputs + index)),
         };
-        let evaluated = |plan: &Arc<Plan>, reads: &PlanReads| {
-            let (PlanReads::Chosen(reads), Some(_)) = (reads, plan.slice_type()) else { return None };
-            Some(SliceStep::Formula(Arc::clone(plan), reads.iter().map(step_of).collect::<Option<_>>()?))
+        let steps_of = |reads: &PlanReads| {
+            let PlanReads::Chosen(reads) = reads else { return None };
+            reads.iter().map(step_of).collect::<Option<Vec<_>>>()
         };
+        let evaluated =
+            |plan: &Arc<Plan>, reads| plan.slice_type().map(|_| SliceStep::Formula(Arc::clone(plan), reads));
         let column = |(index, (name, ty)): (&usize, &(String, ColumnType))| {
             let is_filled = self.spec.bindings.iter().any(|(bound, _)| bound == name);
             Some(SliceStep::Column { index: *index, ty: *ty, is_filled })
         };
         let formula = |formula: &SetFormula| match &formula.supplied {
-            None => evaluated(&formula.plan, &formula.reads),
+            None => evaluated(&formula.plan, steps_of(&formula.reads)?),
             Some(_) if formula.name.as_deref() == Some(ROW_NUMBER) => Some(SliceStep::RowNumber),
             Some(supplied) if supplied.aliased(&formula.variables).is_some() => Some(SliceStep::Unused),
             Some(supplied) => {
@@ -92,8 +102,21 @@ impl JobProgram {
         let mut plan =
             SlicePlan { steps: steps.collect::<Option<_>>()?, condition: None, required, outputs: Vec::new() };
         if let Some(condition) = &set.condition {
+            let (mut own, mut reads) = (Arc::clone(&condition.plan), steps_of(&condition.reads)?);
+            if let Some(typed) = condition.plan.vectorised().filter(|typed| !typed.tests().is_empty()) {
+                let bytes_max = own.short_text_bytes()?.min(STRING_CELL_BYTES_MAX);
+                let (typed, tests) = typed.with_tests_as_columns(reads.len());
+                if typed.has_decimals() || own.value_type().one() != Some(ColumnType::Boolean) {
+                    return None;
+                }
+                for (column, test) in tests {
+                    reads.push(plan.steps.len());
+                    plan.steps.push(SliceStep::Test(reads[column], test, bytes_max));
+                }
+                own = Arc::new(Plan::joined(typed, &own)?);
+            }
             plan.condition = Some(plan.steps.len());
-            plan.steps.push(evaluated(&condition.plan, &condition.reads)?);
+            plan.steps.push(evaluated(&own, reads)?);
         }
         for step in self.layout.formulas().map(|index| inputs + index) {
             if plan.outputs.contains(&step)

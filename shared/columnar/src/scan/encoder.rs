@@ -82,25 +82,28 @@ fn slot_of(key: u128, seed: u128) -> usize {
     (mixed(key ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SLOTS.ilog2())) as usize
 }
 
-/// Folds the offsets of overlapping words that cover a string of `len` bytes.
+/// Returns the last 16 bytes of a string, or all bytes of a shorter one.
 #[inline(always)]
-fn fold_words<T>(len: usize, first: T, take: impl Fn(T, usize) -> T) -> T {
-    let last = len.saturating_sub(16);
-    let (mut folded, mut at) = (first, 0);
-    while at < last {
-        (folded, at) = (take(folded, at), at.wrapping_add(16));
-    }
-    take(folded, last)
-}
-
-/// Returns the 16 bytes at an offset, or all bytes of a shorter string.
-#[inline(always)]
-fn word_at(text: &[u8], at: usize) -> u128 {
-    match (text[at..].first_chunk(), text.first_chunk().zip(text.last_chunk())) {
+fn last_word(text: &[u8]) -> u128 {
+    match (text.last_chunk(), text.first_chunk().zip(text.last_chunk())) {
         (Some(word), _) => u128::from_le_bytes(*word),
         (None, Some((low, high))) => u128::from(u64::from_le_bytes(*high)) << 64 | u128::from(u64::from_le_bytes(*low)),
         (None, None) => text.iter().fold(0, |word, byte| word << 8 | u128::from(*byte)),
     }
+}
+
+#[inline(always)]
+fn hashed_key(text: &[u8], seed: u128) -> u128 {
+    let add = |hash: u64, word: &[u8; 16]| mixed(u128::from_le_bytes(*word) ^ seed ^ u128::from(hash));
+    HASHED | (text.len() as u128) << 64 | u128::from(text.as_chunks().0.iter().fold(mixed(last_word(text) ^ seed), add))
+}
+
+/// Like `known.starts_with(text)`, without a call.
+#[inline(always)]
+fn starts_with(known: &[u8], text: &[u8]) -> bool {
+    let Some(known) = known.get(..text.len()) else { return false };
+    last_word(known) == last_word(text)
+        && known.as_chunks::<16>().0.iter().zip(text.as_chunks::<16>().0).all(|(a, b)| a == b)
 }
 
 impl TextEncoder {
@@ -150,8 +153,9 @@ impl TextEncoder {
     ) -> Option<()> {
         let mut row = 0;
         loop {
-            // This loop makes no call, so the table's fields stay in registers.
+            // These loops make no call, so the table's fields stay in registers.
             let (seed, slots, keys) = (self.seed, &self.slots[..SLOTS], &self.keys[..]);
+            let ((buffer, spans), first) = (self.dictionary.parts(), row);
             while row < codes.len()
                 && let Some(key) = short_key(row)
                 && let index = slots[slot_of(key, seed)]
@@ -160,26 +164,35 @@ impl TextEncoder {
                 codes[row] = index.wrapping_sub(1);
                 row += 1;
             }
+            while row < codes.len()
+                && short_key(row).is_none()
+                && let own = text(row)?
+                && let index = slots[slot_of(hashed_key(own, seed), seed)]
+                && let Some((start, end)) = spans.get(usize::from(index).wrapping_sub(1))
+                && end.wrapping_sub(*start) == own.len()
+                && starts_with(&buffer.as_bytes()[*start..], own)
+            {
+                codes[row] = index.wrapping_sub(1);
+                row += 1;
+            }
+            if row > first {
+                continue;
+            }
             let Some(code) = codes.get_mut(row) else { return Some(()) };
             *code = self.code_of(short_key(row), text(row)?)?;
             row += 1;
         }
     }
 
-    #[inline(always)]
+    #[inline(never)]
     fn code_of(&mut self, short_key: Option<u128>, text: &[u8]) -> Option<u16> {
-        let hash = |hash: u64, at| mixed(word_at(text, at) ^ self.seed ^ u128::from(hash));
-        let key = match short_key {
-            Some(key) => key,
-            None => HASHED | (text.len() as u128) << 64 | u128::from(fold_words(text.len(), 0, hash)),
-        };
-        let ((buffer, spans), mut slot) = (self.dictionary.parts(), slot_of(key, self.seed));
+        let key = short_key.unwrap_or_else(|| hashed_key(text, self.seed));
+        let mut slot = slot_of(key, self.seed);
         while let Some(code) = self.slots[slot].checked_sub(1) {
-            if self.keys[usize::from(code) + 1] == key {
-                let known = buffer.as_bytes()[spans[usize::from(code)].0..].get(..text.len())?;
-                if fold_words(text.len(), true, |is_same, at| is_same & (word_at(known, at) == word_at(text, at))) {
-                    return Some(code);
-                }
+            if self.keys[usize::from(code) + 1] == key
+                && (short_key.is_some() || self.dictionary.get(code.into()).as_bytes() == text)
+            {
+                return Some(code);
             }
             slot = (slot + 1) % SLOTS;
         }
