@@ -265,8 +265,8 @@ impl KeptRows {
         Ok((buffers.into_iter().map(OwnedBuffer::new).collect(), ArrowStream { types, batches }))
     }
 
-    /// Takes the rows of a table. Returns `None` unless it is one batch of booleans, string views and values of up to 16
-    /// bytes.
+    /// Takes the rows of a table. Returns `None` unless it is one batch of booleans, string views and values of up to
+    /// 16 bytes.
     fn take_batch(&self, table: &Bound<'_, PyAny>) -> PyResult<Option<ArrowStream>> {
         let ArrowStream { types, batches } = ArrowStream::read(table)?;
         let [batch] = &batches[..] else { return Ok(None) };
@@ -462,14 +462,18 @@ fn take_texts(runs: &[RowRun<'_>], column: usize, len: usize) -> ArrayRef {
 fn copy_texts<const N: usize>(run: &RowRun<'_>, texts: &LargeStringArray, ends: &mut [i64], out: &mut [u8]) {
     let (source, offsets, mut at) = (texts.value_data(), texts.value_offsets(), ends[0] as usize);
     let (starts, stops) = (&offsets[..offsets.len() - 1], &offsets[1..]);
+    // Below these offsets, `N` more bytes follow.
+    let (source_limit, out_limit) = (source.len().saturating_sub(N), out.len().saturating_sub(N));
     let end = move |row: usize| {
-        let (text, len) = (&source[starts[row] as usize..], stops[row].wrapping_sub(starts[row]) as usize);
-        match out.get_mut(at..) {
-            Some(space) if len <= N && text.len() >= N && space.len() >= N => {
-                space[..N].copy_from_slice(&text[..N]);
+        let (start, len) = (starts[row] as usize, stops[row].wrapping_sub(starts[row]) as usize);
+        if len <= N && start < source_limit && at < out_limit {
+            #[allow(unsafe_code, reason = "the compiler would repeat the checks for each string")]
+            // SAFETY: both offsets are below their limits, and `out` is borrowed exclusively.
+            unsafe {
+                out.as_mut_ptr().add(at).copy_from_nonoverlapping(source.as_ptr().add(start), N);
             }
-            Some(space) if len <= space.len() => copy_exactly(&text[..len], space),
-            _ => {}
+        } else {
+            copy_exactly(&source[start..][..len], out, at);
         }
         at = at.wrapping_add(len);
         at as u64
@@ -477,8 +481,12 @@ fn copy_texts<const N: usize>(run: &RowRun<'_>, texts: &LargeStringArray, ends: 
     write_uncached(cast_slice_mut(&mut ends[1..]), run.offsets().map(end));
 }
 
-/// If this were inlined, the compiler would merge it with the copy of fixed length.
+/// Copies a string to an offset, if it fits. If this were inlined, the compiler would merge it with the copy of fixed
+/// length.
+#[cold]
 #[inline(never)]
-fn copy_exactly(text: &[u8], out: &mut [u8]) {
-    out[..text.len()].copy_from_slice(text);
+fn copy_exactly(text: &[u8], out: &mut [u8], at: usize) {
+    if let Some(space) = out.get_mut(at..at + text.len()) {
+        space.copy_from_slice(text);
+    }
 }

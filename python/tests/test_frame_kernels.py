@@ -2,6 +2,7 @@
 
 from collections import Counter
 from functools import cache
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -56,7 +57,7 @@ def test_repeated_strings_keep_their_groups(kind: pa.DataType, last: list[str]) 
     assert dict(zip(result["k"], result["count"], strict=True)) == Counter(texts)
 
 
-def test_null_key_of_a_file_is_not_the_empty_string(tmp_path: Any) -> None:
+def test_null_key_of_a_file_is_not_the_empty_string(tmp_path: Path) -> None:
     table = pa.table({"k": ["", None, "a"] * 4200})
     with pa.ipc.new_file(tmp_path / "table.arrow", table.schema) as file:
         file.write(table)

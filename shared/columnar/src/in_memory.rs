@@ -88,8 +88,8 @@ impl MemoryTable {
         &self.types
     }
 
-    /// Returns the schema that formulas see, unless a column is nested, or has timestamps whose zone or nanoseconds they
-    /// may ignore.
+    /// Returns the schema that formulas see, unless a column is nested, or has timestamps whose zone or nanoseconds
+    /// they may ignore.
     pub fn plain_schema(&self) -> Option<TableSchema> {
         let is_plain = |ty: &DataType| match ty {
             DataType::Timestamp(unit, zone) => {
