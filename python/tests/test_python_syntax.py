@@ -10,6 +10,7 @@ import numexpr
 import numpy as np
 import pandas as pd
 import polars as pl
+import pyarrow as pa
 import pytest
 import quipu
 from numpy.testing import assert_array_equal
@@ -387,3 +388,12 @@ def test_map_on_dask(partitions):
     with pytest.raises(quipu.EvaluationError) as caught:
         quipu.dask.map(frame, "a / 2 + 1 // a", syntax="python").compute()
     assert caught.value.position == (1, 11)
+
+
+@pytest.mark.parametrize("dtype", ["float32", "float64"])
+def test_stored_nan_of_an_arrow_column_is_not_na(dtype):
+    frame = pd.DataFrame({"x": pd.arrays.ArrowExtensionArray(pa.array([np.nan, 0.0, None], dtype))})
+    for text, rows in {"x != 2.5": [0, 1], "~(x == 0)": [0], "x != x": [0], "x.isna()": [2]}.items():
+        assert list(frame.query(text, engine="python").index) == rows, text
+        assert list(quipu.query(frame, text).index) == rows, text
+        assert list(quipu.map(frame, where=text, syntax="python").index) == rows, text

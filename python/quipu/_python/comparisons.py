@@ -54,8 +54,10 @@ def compare(rules: Rules, scope: Scope, symbol: str, left: Node, right: Node) ->
     if is_nan(right) or (is_equality and not are_numbers and left.dtype != right.dtype):
         result = full_like(left, full_like(right, constant(symbol == "!=")))
         if nulls == Nulls.NA:
-            return replace(call("if", "bool", is_missing(left), literal(None, "bool"), result), nulls=nulls)
+            is_na = is_missing(left, left.keeps_nan)
+            return replace(call("if", "bool", is_na, literal(None, "bool"), result), nulls=nulls)
         return result
+    keep_nan = left.keeps_nan, right.keeps_nan
     if are_numbers:
         left, right = rules._replace(rounds=True).promoted(left, right)
         if left.dtype == "bool" and not is_equality:
@@ -64,7 +66,8 @@ def compare(rules: Rules, scope: Scope, symbol: str, left: Node, right: Node) ->
         raise RefusedError(f"{left.dtype} and {right.dtype} cannot be compared")
     check_zones(left, right)
     if nulls == Nulls.NA:
-        return condition(nan_as_null(left), symbol, nan_as_null(right))
+        left, right = (own if keeps else nan_as_null(own) for own, keeps in zip((left, right), keep_nan, strict=True))
+        return condition(left, symbol, right)
     return filled(condition(left, symbol, right), symbol == "!=")
 
 

@@ -79,7 +79,8 @@ def _arguments(frame: object, expr: str, options: FrameOptions) -> tuple[Source,
     for keyword in options.keys() - FrameOptions.__optional_keys__:
         raise InputError(f"there is no keyword {keyword}; give variables in local_dict")
     if not is_instance(frame, "pandas", "DataFrame"):
-        raise InputError(f'a pandas DataFrame is needed, not {type(frame).__name__}; use map with syntax="python"')
+        kind = f"{type(frame).__module__.partition('.')[0]}.{type(frame).__name__}".removeprefix("builtins.")
+        raise InputError(f'a pandas DataFrame is needed, not {kind}; use map with syntax="python"')
     if not isinstance(expr, str):
         raise InputError(f"the expression must be a str, not {type(expr).__name__}")
     if (parser := options.get("parser", "pandas")) not in ("pandas", "python"):

@@ -57,6 +57,8 @@ class Node:
     failure: tuple[str, str] | None = None
     # Whether it reads a pandas column that is known to have missing values.
     has_nan: bool = False
+    # Whether it is a column of a nullable dtype, in which a stored NaN is a value. A computed NaN is NA.
+    keeps_nan: bool = False
     zone: str | None = None
     # The values of an ordered categorical, ascending.
     categories: tuple[object, ...] | None = None
@@ -128,8 +130,8 @@ def filled(node: Node, value: Operand) -> Node:
     return replace(call("coalesce", node.dtype, node, value), nulls=Nulls.NEVER) if node.nulls else node
 
 
-def is_missing(node: Node) -> Node:
-    if node.dtype in FLOATS:
+def is_missing(node: Node, keeps_nan: bool = False) -> Node:
+    if node.dtype in FLOATS and not keeps_nan:
         return filled(call("math::is_nan", "bool", node), True)
     return replace(call("is_null", "bool", node), nulls=Nulls.NEVER)
 

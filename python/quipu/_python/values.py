@@ -98,7 +98,7 @@ def arrow_column(name: str, stored: Any, original: Any = None, has_nulls: bool =
     elif pa.types.is_floating(stored):
         node.dtype = "float64"
         # A job would compare the bare column by its shortest decimal text.
-        return call("float", "float32", node) if stored.bit_width <= 32 else node
+        return replace(call("float", "float32", node) if stored.bit_width <= 32 else node, keeps_nan=is_nullable)
     elif pa.types.is_decimal(stored):
         node.dtype = "decimal"
     elif pa.types.is_timestamp(stored):
