@@ -2,7 +2,12 @@
 //!
 //! A stream is a sequence of elements: literal bytes, and copies of earlier output. In a column of numbers or words, an
 //! element has only a few bytes. The main loop therefore moves a fixed number of bytes for each, and takes a literal
-//! together with the copy that follows it.
+//! together with the copy that follows it. Finding the next element then takes most of the time. With AVX2, the decoder
+//! parses one at every position of a window, in vector lanes, and then follows the real ones.
+
+use multiversion::multiversion;
+use multiversion::target::match_target;
+use std::hint::select_unpredictable as select;
 
 /// The bytes that are moved for a short element.
 const SHORT: usize = 16;
@@ -14,6 +19,26 @@ const NEAR_COPY: usize = 1;
 const COPY: usize = 2;
 /// The bits that are clear in the tag of a short literal.
 const NOT_SHORT_LITERAL: usize = 0b1100_0011;
+/// The bytes of a 64-bit number.
+const WORD: usize = 8;
+/// The number of positions that are parsed together.
+const WINDOW: usize = 1024;
+/// The bytes that are decoded without windows, after a window that consists mostly of long elements.
+const PAUSE: usize = 16 * WINDOW;
+
+/// The bytes of a window, and those of a short element at its end.
+type WindowBytes = [u8; WINDOW + SHORT];
+
+/// For each position of a window, the step that would begin there: a short literal, a short copy that does not overlap
+/// its source, or a literal of at most four bytes and such a copy.
+struct Steps {
+    /// The bytes in the stream, or 0 if no step begins here.
+    size: [u8; WINDOW],
+    /// The lengths of the literal and of the copy, or 0.
+    literal: [u8; WINDOW],
+    copy: [u8; WINDOW],
+    distance: [[u8; 2]; WINDOW],
+}
 
 /// What a tag says about a short copy whose distance has at most two bytes.
 #[derive(Clone, Copy)]
@@ -41,16 +66,125 @@ static COPY_TAGS: [CopyTag; 256] = {
 /// Decompresses `stream` into `out`. Returns `None` if the stream is invalid, or does not fill `out` exactly. On success,
 /// nothing of the earlier contents of `out` remains.
 pub fn decompress(stream: &[u8], out: &mut [u8]) -> Option<()> {
-    let mut read = 1 + stream.iter().take(5).position(|byte| *byte < 0x80)?;
-    if stream[..read].iter().rfold(0, |len, byte| len << 7 | u64::from(byte & 0x7f)) != out.len() as u64 {
-        return None;
-    }
-    let mut written = 0;
+    let (mut read, mut written) = (header_bytes(stream, out.len())?, 0);
     while read < stream.len() {
-        (read, written) = short_elements(stream, out, read, written);
-        (read, written) = any_element(stream, out, read, written)?;
+        (read, written) = windows(stream, out, read, written)?;
+        let paused = &stream[..stream.len().min(read + PAUSE)];
+        while read < paused.len() {
+            (read, written) = short_elements(paused, out, read, written);
+            (read, written) = any_element(stream, out, read, written)?;
+        }
     }
     (written == out.len()).then_some(())
+}
+
+/// Returns the `len` bytes that `stream` decodes to, if they are a single literal of more than 60 bytes.
+pub fn only_literal(stream: &[u8], len: usize) -> Option<&[u8]> {
+    let (tag, rest) = stream[header_bytes(stream, len)?..].split_first()?;
+    let (digits, literal) = rest.split_at_checked(usize::from(tag / 4).checked_sub(60)? + 1)?;
+    let last = digits.iter().rfold(0, |all, byte| all << 8 | u64::from(*byte));
+    (usize::from(tag % 4) == LITERAL && last + 1 == len as u64 && literal.len() == len).then_some(literal)
+}
+
+/// Returns the size of the header of `stream`, if it declares `len` bytes of output.
+fn header_bytes(stream: &[u8], len: usize) -> Option<usize> {
+    let size = 1 + stream.iter().take(5).position(|byte| *byte < 0x80)?;
+    (stream[..size].iter().rfold(0, |all, byte| all << 7 | u64::from(byte & 0x7f)) == len as u64).then_some(size)
+}
+
+/// Decodes whole windows for as long as they consist mostly of steps. Returns the new positions in `stream` and `out`.
+#[multiversion(targets("x86_64+avx2"))]
+fn windows(stream: &[u8], out: &mut [u8], mut read: usize, mut written: usize) -> Option<(usize, usize)> {
+    let has_wide_lanes = match_target! {
+        "x86_64+avx2" => true,
+        _ => false,
+    };
+    if !has_wide_lanes {
+        return Some((read, written));
+    }
+    let mut steps = Steps { size: [0; WINDOW], literal: [0; WINDOW], copy: [0; WINDOW], distance: [[0; 2]; WINDOW] };
+    while let Some(window) = stream[read..].first_chunk() {
+        parse_steps(window, &mut steps);
+        let (mut at, mut stepped) = (0, 0);
+        while at < WINDOW {
+            let start = at;
+            (at, written) = take_steps(window, &steps, out, at, written);
+            stepped += at - start;
+            if at < WINDOW {
+                (at, written) = any_element(&stream[read..], out, at, written)?;
+            }
+        }
+        read += at;
+        if stepped < WINDOW / 3 {
+            break;
+        }
+    }
+    Some((read, written))
+}
+
+/// Fills `steps`. The loop has no branches and computes only with bytes, so that it is vectorised.
+#[inline(always)]
+fn parse_steps(window: &WindowBytes, steps: &mut Steps) {
+    for at in 0..WINDOW {
+        let first = window[at];
+        let is_literal = first & NOT_SHORT_LITERAL as u8 == 0;
+        let literal = select(is_literal, first / 4 + 1, 0);
+        // The bytes after a literal of at most four bytes, and otherwise those from `at`.
+        let byte = |at: usize| {
+            let after = |len: u8, other| select(first == 4 * (len - 1), window[at + 1 + usize::from(len)], other);
+            after(1, after(2, after(3, after(4, window[at]))))
+        };
+        let (tag, low, high) = (byte(at), byte(at + 1), byte(at + 2));
+        let is_near = tag % 4 == NEAR_COPY as u8;
+        let (len, high) = (select(is_near, tag / 4 % 8 + 4, tag / 4 + 1), select(is_near, tag / 32, high));
+        let is_copy = (is_near | (tag & NOT_SHORT_LITERAL as u8 == COPY as u8)) & ((high > 0) | (low >= len));
+        steps.size[at] = (literal + u8::from(is_literal)).wrapping_add(select(is_copy, tag % 4 + 1, 0));
+        steps.literal[at] = literal;
+        steps.copy[at] = select(is_copy, len, 0);
+        // An empty copy reads older bytes, because a load from a store in progress stalls.
+        steps.distance[at] = [low, select(is_copy, high, 1)];
+    }
+}
+
+/// Takes steps until the window ends, or an element is no step, is invalid or is near an end of `out`. Returns the new
+/// positions in `window` and `out`. Later elements overwrite the excess bytes of earlier ones.
+#[inline(always)]
+fn take_steps(
+    window: &WindowBytes,
+    steps: &Steps,
+    out: &mut [u8],
+    mut at: usize,
+    mut written: usize,
+) -> (usize, usize) {
+    let Some(last) = out.len().checked_sub(SHORT) else { return (at, written) };
+    while at < WINDOW && written <= last && steps.size[at] > 0 {
+        let (literal, distance) = (steps.literal[at], usize::from(u16::from_le_bytes(steps.distance[at])));
+        // An ascending number repeats the high bytes of the previous one. If it is stored whole, the processor can
+        // forward it to the next load.
+        if distance == WORD
+            && literal.wrapping_add(steps.copy[at]) == WORD as u8
+            && let (Some(previous), Some(own)) = (out[..written].last_chunk(), window[at + 1..].first_chunk())
+        {
+            let high = u64::MAX.wrapping_shl(8 * u32::from(literal));
+            let word = (u64::from_le_bytes(*previous) & high) | (u64::from_le_bytes(*own) & !high);
+            out[written..][..WORD].copy_from_slice(&word.to_le_bytes());
+            (at, written) = (at + usize::from(steps.size[at]), written + WORD);
+            continue;
+        }
+        let middle = written.wrapping_add(literal.into());
+        let source = middle.wrapping_sub(distance);
+        if middle > last {
+            break;
+        }
+        out[written..][..SHORT].copy_from_slice(&window[at + 1..][..SHORT]);
+        if source > last {
+            break;
+        }
+        let Some(&bytes) = out[source..].first_chunk::<SHORT>() else { break };
+        out[middle..][..SHORT].copy_from_slice(&bytes);
+        (at, written) = (at + usize::from(steps.size[at]), middle.wrapping_add(steps.copy[at].into()));
+    }
+    (at, written)
 }
 
 /// Decodes elements up to one that is long, overlaps its source, is invalid or is near the end.

@@ -167,10 +167,10 @@ fn snappy_decoder_agrees_with_the_snap_crate_on_intact_and_damaged_streams() {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (state >> 33) as usize % end
     };
-    for _ in 0..2_000 {
+    for case in 0..2_000 {
         // Generate every kind of element, including those that no encoder prefers.
         let (mut stream, mut len) = (vec![0; 3], 0);
-        for _ in 0..=below(150) {
+        for _ in 0..=below(if case % 8 == 0 { 1_000 } else { 150 }) {
             let (longest, farthest) = ([4, 18, 60][below(3)], [3, 20, 70, 2_047][below(4)]);
             let (mut size, distance) = (1 + below(longest), 1 + below(farthest.min(len).max(1)));
             let [low, high] = (distance as u16).to_le_bytes();
@@ -202,6 +202,25 @@ fn snappy_decoder_agrees_with_the_snap_crate_on_intact_and_damaged_streams() {
             assert_eq!(snappy::decompress(&stream, &mut out).map(|()| out), is_valid.then_some(expected), "{stream:?}");
             let at = below(stream.len());
             if damages == 2 { stream.truncate(at + 1) } else { stream[at] = (below(2) * below(256)) as u8 }
+        }
+    }
+}
+
+#[test]
+fn snappy_decoder_agrees_with_the_snap_crate_on_numbers_with_a_flipped_bit() {
+    for bits in [0, 8, 12, 24, 32, 40, 64] {
+        let number =
+            |index: u64| index.wrapping_mul(0x9e37_79b9_7f4a_7c15).checked_shr(64 - bits).unwrap_or(index << 1);
+        let page = Vec::from_iter((1..700).map(number).flat_map(u64::to_le_bytes));
+        let intact = Codec::Snappy.compress(&page).unwrap();
+        assert_eq!(snappy::only_literal(&intact, page.len()).is_some(), bits == 64);
+        for bit in (0..64).chain((64..8 * intact.len()).step_by(37)) {
+            let mut stream = intact.clone();
+            stream[bit / 8] ^= 1 << (bit % 8);
+            let (mut out, mut expected) = (vec![1; page.len()], vec![2; page.len()]);
+            let is_valid = snap::raw::Decoder::new().decompress(&stream, &mut expected) == Ok(page.len());
+            assert!(snappy::only_literal(&stream, page.len()).is_none_or(|bytes| is_valid && bytes == expected));
+            assert_eq!(snappy::decompress(&stream, &mut out).map(|()| out), is_valid.then_some(expected), "{stream:?}");
         }
     }
 }
