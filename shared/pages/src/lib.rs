@@ -19,6 +19,7 @@ mod legacy;
 mod levels;
 mod literals;
 mod pages;
+mod schemas;
 mod source;
 mod thrift;
 

@@ -119,6 +119,17 @@ pub fn check_footer(bytes: &[u8]) -> Result<(), ThriftError> {
     check_tree(&children)
 }
 
+/// Returns the start of a footer, up to the end of its schema.
+pub(super) fn schema_prefix(footer: &[u8]) -> Option<&[u8]> {
+    let mut input = Input { bytes: footer, at: 0 };
+    // Field 1 is the format's version, an int, and field 2 is the schema, a list.
+    for head in [0x15, 0x19] {
+        input.byte().ok().filter(|own| *own == head)?;
+        input.skip(head & 0x0f, 1).ok()?;
+    }
+    footer.get(..input.at)
+}
+
 /// Returns a copy of the footer without the non-standard list that Dremio writes as field 15 of each column's metadata.
 /// The Parquet format has since assigned field 15 to the Bloom filter's length. Returns `None` if the footer has no
 /// list in that field.

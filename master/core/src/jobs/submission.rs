@@ -11,6 +11,7 @@ use quipu_api::service::{Code, ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
 use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::run_ids::{identity_of, identity_of_key, with_identity};
+use quipu_calc::table::dataset::in_parallel;
 use quipu_calc::totals::bound_total;
 use quipu_master_store::command::{Command, NewJob};
 use quipu_master_store::index::Opener;
@@ -174,13 +175,20 @@ impl JobOpener {
 
     /// Pins the current versions of a job's shared files, which other programs may change. Blocks on their disk.
     pub(super) fn note_version(&self, spec: &mut JobSpec, origin: JobOrigin) -> Result<(), ServiceError> {
+        /// Opening fewer files takes less time than starting a thread.
+        const THREAD_FILES_MIN: usize = 64;
         let total = bound_total(spec).or_else(|| value_of_earlier_pass(spec));
         let checks_total = matches!(origin, JobOrigin::Client | JobOrigin::Retry(_));
         let total = if checks_total { total.map(str::to_owned) } else { None };
         let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
         self.admission.get().check_files(input)?;
-        for (path, version) in input.shared_files_mut() {
-            let current = self.shared_location(&spec.queue.namespace, path)?.open()?.version();
+        let files = input.shared_files_mut();
+        let threads = quipu_calc::cores().min(files.len() / THREAD_FILES_MIN);
+        let versions = in_parallel(&files, threads, |(path, _)| {
+            self.shared_location(&spec.queue.namespace, path)?.open().map(|file| file.version())
+        });
+        for ((path, version), current) in files.into_iter().zip(versions) {
+            let current = current?;
             // A changed file is an error only if a total was computed from the version that the client or an earlier
             // run saw.
             if let (Some(total), Some(seen)) = (&total, version.replace(current))

@@ -279,8 +279,9 @@ impl PartReader<'_> {
         let threads = if is_far { cores.max(OPENED_AT_ONCE) } else { cores };
         let has_failed = std::sync::OnceLock::new();
         let look = |(file, values): &Valued| -> Result<_, DatasetError> {
-            let ready = self.prepare(file, values.clone(), false)?;
+            let mut ready = self.prepare(file, values.clone(), false)?;
             let Some(inferred) = self.infer_unless_empty(&ready, ROWS_OF_EACH)? else { return Ok(None) };
+            ready.close(&inferred);
             check_own_columns(file, &inferred, keys)?;
             Ok(Some((ready, inferred)))
         };

@@ -13,7 +13,7 @@ use crate::storage::SharedStorage;
 use crate::temporary::is_memory_file;
 use parking_lot::Mutex;
 use quipu_calc::table::columnar::{Source, is_arrow_stream};
-use quipu_calc::table::dataset::PartOpener;
+use quipu_calc::table::dataset::{FileRows, PartBytes, PartOpener};
 use quipu_calc::table::{
     INFER_ROWS_MAX, InferOptions, InferRules, Inferred, TableError, TableWarning, infer_columnar, infer_with,
     quote_warning, read_sample, totals_warning,
@@ -83,6 +83,20 @@ pub(super) struct ReadyPart {
     pub(super) copy: Option<TempPath>,
     /// The background thread that writes the temporary copy, while the copy is unfinished.
     pub(super) background: Option<BackgroundCopy>,
+    /// A local Parquet file, which stays open from the detection of its format until [`Self::close`].
+    opened: Option<PartBytes>,
+    /// The row count of such a file, once it is closed.
+    pub(super) counted: Option<FileRows>,
+}
+
+impl ReadyPart {
+    /// Closes the file after its schema has been `inferred`.
+    pub(super) fn close(&mut self, inferred: &Inferred) {
+        if let (Some(PartBytes::File(file)), PartLocation::Shared { path, .. }) = (self.opened.take(), &self.part.place)
+        {
+            self.counted = Some(FileRows { path: path.clone(), version: file.version(), rows: inferred.rows_seen });
+        }
+    }
 }
 
 /// Opens, converts and samples the files of a table according to the read options. Its methods block.
@@ -124,8 +138,15 @@ fn location_of(path: &Path) -> Option<PartLocation> {
     Some(PartLocation::Shared { path: path.to_str()?.to_owned(), version: None })
 }
 
-/// The first bytes of a file, a reader of the rest, and its location and length if workers can read it in place.
-type Begun = (Vec<u8>, Box<dyn Read + Send>, Option<(PartLocation, u64)>);
+/// A file whose first bytes have been read.
+struct Begun {
+    head: Vec<u8>,
+    rest: Box<dyn Read + Send>,
+    /// The location and the length, if workers can read the file in place.
+    location: Option<(PartLocation, u64)>,
+    /// The local file that `rest` reads.
+    local: Option<Arc<File>>,
+}
 
 impl<'a> PartReader<'a> {
     pub(super) fn new(options: &'a ReadOptions, storage: SharedStorage, cancel: &'a Cancel) -> Self {
@@ -150,14 +171,15 @@ impl<'a> PartReader<'a> {
     }
 
     fn begin(&self, origin: &FileOrigin) -> io::Result<Begun> {
+        let mut local = None;
         let (mut rest, location): (Box<dyn Read + Send>, _) = match origin {
             FileOrigin::Stdin => (Box::new(io::stdin()), None),
             FileOrigin::Path(path) => {
-                let file = self.storage.folders.open(None, path)?;
+                let file = local.insert(Arc::new(self.storage.folders.open(None, path)?));
                 let whole = || if self.options.shared { shared_path(path) } else { self.canonical(path) };
                 let facts = file.metadata()?;
                 let location = if facts.is_file() { location_of(&whole()?).zip(Some(facts.len())) } else { None };
-                (Box::new(file), location)
+                (Box::new(Arc::clone(file)), location)
             }
             FileOrigin::Object(object) => {
                 let mut rest = Arc::new(Source::Ranges(self.storage.stores.open(object))).reader();
@@ -168,7 +190,8 @@ impl<'a> PartReader<'a> {
                     match head_of(&mut rest) {
                         Ok(head) => {
                             let rest = Box::new(BufReader::with_capacity(COPIED_AT_ONCE, rest));
-                            return Ok((head, rest, Some((PartLocation::Object(object.clone()), object.bytes))));
+                            let location = Some((PartLocation::Object(object.clone()), object.bytes));
+                            return Ok(Begun { head, rest, location, local });
                         }
                         Err(error) if matches!(object_error(&error), Some(ObjectError::NoRanges)) => {}
                         Err(error) => return Err(error),
@@ -182,7 +205,7 @@ impl<'a> PartReader<'a> {
         // Nothing else is detected from the start of a Parquet file.
         let is_parquet = magic == PARQUET && self.options.format.is_none();
         let head = if is_parquet { magic } else { head_of(magic.as_slice().chain(&mut rest))? };
-        Ok((head, rest, location))
+        Ok(Begun { head, rest, location, local })
     }
 
     fn bounded(&self, file: &File) -> io::Result<BoundedCopy> {
@@ -204,7 +227,7 @@ impl<'a> PartReader<'a> {
         }
         let name = file.name.clone();
         let read = |error| DatasetError::read(&file.name, error);
-        let (head, rest, location) = self.begin(&file.origin).map_err(read)?;
+        let Begun { head, rest, location, local } = self.begin(&file.origin).map_err(read)?;
         let is_workbook = head.starts_with(ZIP);
         if self.options.sheet.is_some() && !is_workbook {
             return Err(DatasetError::options(format!(
@@ -236,6 +259,8 @@ impl<'a> PartReader<'a> {
                 may_have_later_values: false,
                 copy: None,
                 background: None,
+                opened: None,
+                counted: None,
             })
         };
         if let Some((location, _)) = location
@@ -244,7 +269,11 @@ impl<'a> PartReader<'a> {
         {
             let ready =
                 ready(TablePart { name, place: location, values, rewritten: false }, &head, arrangement.delimiter())?;
-            return Ok(ReadyPart { guesses: arrangement.guesses(&head), ..ready });
+            drop(rest);
+            let kept =
+                if ready.options.format == TableFormat::Parquet { local.and_then(Arc::into_inner) } else { None };
+            let opened = kept.and_then(|file| PartBytes::from_file(file, None).ok());
+            return Ok(ReadyPart { guesses: arrangement.guesses(&head), opened, ..ready });
         }
         if self.options.shared {
             return Err(DatasetError::InvalidOptions {
@@ -318,7 +347,7 @@ impl<'a> PartReader<'a> {
 
     /// Infers the schema of one file. For a text file, about `rows` rows are sampled.
     pub(super) fn infer(&self, ready: &ReadyPart, rows: u64) -> Result<Inferred, TableError> {
-        let bytes = self.storage.open(&ready.part, None)?;
+        let bytes = ready.opened.clone().map_or_else(|| self.storage.open(&ready.part, None), Ok)?;
         if ready.options.format.is_columnar() {
             return bytes.check(infer_columnar(ready.options.format, bytes.source()?));
         }

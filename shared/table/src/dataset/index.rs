@@ -3,7 +3,9 @@
 use super::range_index::BlockStart;
 use super::records::CsvLayout;
 use super::slices::{PartSlice, TextSpan, contents};
-use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, PartSlices, in_parallel};
+use super::{
+    FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, PartSlices, RowCounts, in_parallel,
+};
 use crate::{RecordIndexer, TableError};
 use parking_lot::{Mutex, RwLock};
 use quipu_columnar::{ColumnarFile, Packing, Source};
@@ -108,6 +110,11 @@ impl IndexedPart {
     }
 }
 
+/// Returns the row number after `rows` rows from `first`, unless a table cannot have that many.
+fn end_row(first: u64, rows: u64) -> Option<u64> {
+    first.checked_add(rows).filter(|end| i64::try_from(*end).is_ok())
+}
+
 impl DatasetIndex {
     /// Creates an empty index; [`Self::build`] reads the parts.
     pub fn new(parts: Vec<TablePart>, schema: TableSchema, opener: Arc<dyn PartOpener>) -> Self {
@@ -145,6 +152,9 @@ impl DatasetIndex {
     /// # Errors
     /// A part can't be read. The error includes the part's name.
     pub fn build(&self, mut report: impl FnMut(u64, bool)) -> Result<(), TableError> {
+        if let Some(parts) = self.planned_parts() {
+            self.adopt(&parts, &[]);
+        }
         let mut done = self.done.lock();
         let mut progress = |rows: u64| {
             let whole = rows / BLOCK_ROWS * BLOCK_ROWS;
@@ -174,6 +184,20 @@ impl DatasetIndex {
         self.rows_known.store(rows, Ordering::Release);
         report(rows, true);
         Ok(())
+    }
+
+    /// Returns the rows of all parts, if this process has read their footers to plan the job.
+    fn planned_parts(&self) -> Option<Vec<JoinedPart>> {
+        if !self.schema.format.is_columnar() {
+            return None;
+        }
+        let mut end = 0;
+        let part = |rows| {
+            let first = end;
+            end = end_row(first, rows)?;
+            Some(JoinedPart { rows: first..end, bytes: 0, layout: None, is_complete: true })
+        };
+        RowCounts::find(&self.parts)?.into_iter().map(part).collect()
     }
 
     /// Returns the dataset's parts, its schema, and the [`PartOpener`] that opens the parts.
@@ -272,8 +296,8 @@ impl DatasetIndex {
             return Ok(first);
         }
         let file = ColumnarFile::open(self.schema.format, source)?;
-        let end = first.checked_add(file.rows()).filter(|end| i64::try_from(*end).is_ok());
-        let end = end.ok_or_else(|| TableError::Parts("the files have too many rows".into()))?;
+        let end =
+            end_row(first, file.rows()).ok_or_else(|| TableError::Parts("the files have too many rows".into()))?;
         let uploaded = self.is_uploaded(number).then(|| UploadedPart::Columns(Arc::new(file)));
         if uploaded.is_none() {
             self.memory_bytes.fetch_sub(footer_bytes, Ordering::Relaxed);
