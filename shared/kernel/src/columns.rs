@@ -50,7 +50,12 @@ pub fn offsets_of(flags: &[bool], offsets: &mut Vec<u32>) {
         }
         table
     };
-    offsets.resize(flags.len() + 8, 0);
+    let count_set = |chunk: &[bool]| chunk.iter().fold(0_u8, |count, flag| count.wrapping_add(u8::from(*flag)));
+    let total: usize = flags.chunks(128).map(count_set).map(usize::from).sum();
+    if total == 0 {
+        return offsets.clear();
+    }
+    offsets.resize(total + 8, 0);
     let (words, rest) = bytemuck::cast_slice::<bool, u8>(flags).as_chunks::<8>();
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);

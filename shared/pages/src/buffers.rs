@@ -2,19 +2,30 @@
 //! long as reading data into it.
 
 use bytes::Bytes;
-use std::cell::RefCell;
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
 
 /// Minimum size of a pooled buffer. Smaller buffers are cheap to allocate.
 const REUSED_BYTES_MIN: usize = 32 * 1024;
 /// Maximum total size of the unused buffers that a thread keeps: enough for two pages of a million numbers each.
 const IDLE_BYTES_MAX: usize = 20 << 20;
+/// Capacities are powers of two up to this size, and then its multiples.
+const CAPACITY_STEP_BYTES: usize = 512 * 1024;
+
+/// Unused buffers. The most recently used buffer, which may still be in the CPU cache, is last. No thread waits for the
+/// lock, because its holder may not exist in a forked process.
+type IdleBuffers = Mutex<Vec<Vec<u8>>>;
 
 thread_local! {
-    /// The thread's unused buffers. The most recently used buffer, which may still be in the CPU cache, is last.
-    static IDLE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
+    static IDLE: Arc<IdleBuffers> = Arc::default();
 }
 
-struct ReusedBuffer(Vec<u8>);
+/// A buffer that returns to the thread that filled it. Shards pass pages to their neighbours, often in one direction, so
+/// that one thread would otherwise keep allocating.
+struct ReusedBuffer {
+    bytes: Vec<u8>,
+    pool: Weak<IdleBuffers>,
+}
 
 /// Returns a buffer of `len` bytes that `fill` has written. `fill` must overwrite every byte or fail, because a reused
 /// buffer may still contain another page, possibly from another job.
@@ -23,31 +34,40 @@ pub(super) fn filled<E>(len: usize, fill: impl FnOnce(&mut [u8]) -> Result<(), E
         let mut bytes = vec![0; len];
         return fill(&mut bytes).map(|()| bytes.into());
     }
-    // Round the buffer size up, so that the pages of a column, whose lengths differ slightly, can reuse the same
-    // buffer.
-    let size = len.next_multiple_of(len.next_power_of_two() / 16);
-    let fits = |buffer: &Vec<u8>| (len..=size + size / 4).contains(&buffer.len());
-    let idle = IDLE.with_borrow_mut(|idle| idle.iter().rposition(fits).map(|at| idle.remove(at)));
-    let mut buffer = ReusedBuffer(idle.unwrap_or_else(|| vec![0; size]));
-    fill(&mut buffer.0[..len])?;
+    // Few different capacities let all columns share the buffers. Bytes that no page has needed stay untouched.
+    let size = len.next_multiple_of(len.next_power_of_two().min(CAPACITY_STEP_BYTES));
+    let fits = |buffer: &Vec<u8>| (size..=size + size / 4).contains(&buffer.capacity());
+    let mut buffer = IDLE.with(|pool| {
+        let idle = pool.try_lock().and_then(|mut idle| idle.iter().rposition(fits).map(|at| idle.remove(at)));
+        ReusedBuffer { bytes: idle.unwrap_or_else(|| Vec::with_capacity(size)), pool: Arc::downgrade(pool) }
+    });
+    buffer.bytes.resize(len.max(buffer.bytes.len()), 0);
+    fill(&mut buffer.bytes[..len])?;
     Ok(Bytes::from_owner(buffer).slice(..len))
 }
 
 impl AsRef<[u8]> for ReusedBuffer {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 }
 
 impl Drop for ReusedBuffer {
     fn drop(&mut self) {
-        // If the thread is exiting, its pool no longer exists: `try_with` fails, and the buffer is simply freed.
-        let _ = IDLE.try_with(|idle| {
-            let mut idle = idle.borrow_mut();
-            idle.push(std::mem::take(&mut self.0));
-            while idle.iter().map(Vec::len).sum::<usize>() > IDLE_BYTES_MAX {
+        if let Some(pool) = self.pool.upgrade()
+            && let Some(mut idle) = pool.try_lock()
+        {
+            idle.push(std::mem::take(&mut self.bytes));
+            while idle.iter().map(Vec::capacity).sum::<usize>() > IDLE_BYTES_MAX {
                 idle.remove(0);
             }
-        });
+        }
     }
+}
+
+#[test]
+fn buffer_returns_to_the_thread_that_filled_it() {
+    let page = filled(50_000, |bytes| std::io::Read::read_exact(&mut std::io::repeat(7), bytes)).unwrap();
+    std::thread::spawn(move || drop(page)).join().unwrap();
+    assert_eq!(filled(60_000, |bytes| Err(bytes[0])), Err(7));
 }

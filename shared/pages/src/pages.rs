@@ -23,6 +23,7 @@ use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_kernel::budget::Charge;
+use quipu_kernel::snappy;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -34,6 +35,8 @@ const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
 const SPLIT_BYTES_MIN: u32 = 128 * 1024;
 /// A column chunk of a local file is read at once if it has at most this size. Otherwise each page takes two reads.
 const SMALL_CHUNK_BYTES_MAX: u64 = 32 * 1024;
+/// The same limit for a chunk with a dictionary, whose pages are too small to be streamed, if one shard reads all its rows.
+const CODED_CHUNK_BYTES_MAX: u64 = 256 * 1024;
 /// Small chunks are read at once only while less than this part of the memory budget is used.
 const SMALL_CHUNKS_PART: u64 = 16;
 /// Bytes of the repetition and definition levels of one value of a nested column.
@@ -56,10 +59,16 @@ impl AsRef<[u8]> for ChargedBytes {
 }
 
 /// Returns a source that holds the bytes of `chunk` in memory, if the chunk is small and in a local file.
-fn small_chunk(source: &Source, chunk: &ColumnChunkMetaData, charges: &PageCharges) -> Option<SharedSource> {
-    let (Source::File { len, .. }, (start, size @ ..=SMALL_CHUNK_BYTES_MAX)) = (source, chunk.byte_range()) else {
-        return None;
-    };
+fn small_chunk(
+    source: &Source,
+    chunk: &ColumnChunkMetaData,
+    is_shared: bool,
+    charges: &PageCharges,
+) -> Option<SharedSource> {
+    let Source::File { len, .. } = source else { return None };
+    let is_coded = chunk.dictionary_page_offset().is_some();
+    let size_max = if is_coded && !is_shared { CODED_CHUNK_BYTES_MAX } else { SMALL_CHUNK_BYTES_MAX };
+    let (start, size) = Some(chunk.byte_range()).filter(|(_, size)| *size <= size_max)?;
     let budget = Some(charges.memory.budget()).filter(|budget| budget.used() < budget.max() / SMALL_CHUNKS_PART)?;
     let charge = Arc::new(budget.charge(size).ok()?);
     let bytes = Bytes::from_owner(ChargedBytes { bytes: source.read(start, size as usize).ok()?, _charge: charge });
@@ -89,6 +98,8 @@ pub struct CheckedPages {
     is_shared: bool,
     /// The pages that also serve another shard: each one's offset, this shard's rows in it, and the other rows.
     split: Vec<(u64, u64, u64)>,
+    /// Whether so few rows are selected that another shard will hardly need the `split` pages.
+    pub(super) is_sparse: bool,
     /// The column's maximum repetition level and maximum definition level.
     levels: [i16; 2],
     value_bytes: u64,
@@ -115,7 +126,7 @@ impl CheckedPages {
     ) -> Result<Self> {
         let chunk = group.columns().get(column).ok_or_else(|| general("there is no such column"))?;
         let descriptor = chunk.column_descr();
-        let source = small_chunk(&source.0, chunk, &charges).unwrap_or_else(|| source.clone());
+        let source = small_chunk(&source.0, chunk, is_shared, &charges).unwrap_or_else(|| source.clone());
         let (ahead, ahead_charge) = walk(&source, chunk, &charges)?;
         let rows = usize::try_from(group.num_rows()).map_err(|error| general(error.to_string()))?;
         // Compute page locations only for a flat column. In a nested column, the page headers do not show which rows a
@@ -132,6 +143,7 @@ impl CheckedPages {
             physical_type: descriptor.physical_type(),
             is_shared,
             split: Vec::new(),
+            is_sparse: false,
             levels,
             value_bytes,
             charges,
@@ -226,8 +238,10 @@ impl CheckedPages {
         self.hold(facts, Arc::clone(&charge));
         // Cache only compressed pages. An uncompressed page is as fast to read again, and caching it may keep the whole
         // input of a shard in memory.
+        let other_rows = if self.is_sparse { 0 } else { other_rows };
         let rows_left = if self.is_shared && bytes >= KEPT_BYTES_MIN { u64::MAX } else { other_rows };
-        if rows_left > 0 && u64::from(facts.size) < bytes {
+        // A neighbour may have decoded and cached the same page meanwhile, and will not claim it.
+        if rows_left > 0 && u64::from(facts.size) < bytes && charges.kept.claim(facts.offset, own_rows).is_none() {
             charges.kept.keep_for(facts.offset, Decoded::Page(page.clone(), charge), rows_left);
         }
         Ok(Some(page))
@@ -276,6 +290,13 @@ impl CheckedPages {
         };
         if plain > len.min(buf.len()) {
             return Err(general("a page is shorter than its levels"));
+        }
+        // Bit-packed dictionary indexes are usually incompressible.
+        if let (Compression::SNAPPY, 0) = (self.codec, plain)
+            && let Some(literal) = snappy::only_literal(buf, len)
+        {
+            *buf = buf.slice_ref(literal);
+            return Ok(page);
         }
         let unpacked = filled(len, |out| {
             out[..plain].copy_from_slice(&buf[..plain]);

@@ -151,3 +151,21 @@ fn tiny_files_of_a_block_do_not_stay_open() {
     assert_eq!(reader.begin_block(&mut Block::default()).unwrap().unwrap().num_rows(), 100);
     assert_eq!(Arc::strong_count(&handle), 1);
 }
+
+#[test]
+fn large_dictionary_serves_sparse_and_dense_selections() {
+    let texts = StringArray::from_iter((0..16_384).map(|row| (row % 7 != 0).then(|| format!("é{row}"))));
+    let batch = RecordBatch::try_from_iter([("c", Arc::new(texts) as ArrayRef)]).unwrap();
+    // The dictionary overflows in the third block, and plain pages follow.
+    let bytes = written(&batch, WriterProperties::builder().set_dictionary_page_size_limit(80_000).build());
+    for counts in [[2, 4_096, 64, 2], [64; 4], [0, 0, 0, 64]] {
+        let mut reader = dataset(vec![slice(&bytes, 1)], &schema(&bytes), &[], Decode::AllTyped.deferred());
+        for (block, count) in counts.into_iter().enumerate() {
+            reader.begin_block(&mut Block::default()).unwrap();
+            let offsets = UInt32Array::from_iter_values((0..count).map(|index| index * 4_096 / count));
+            let expected = arrow_select::take::take(&batch["c"].slice(4_096 * block, 4_096), &offsets, None).unwrap();
+            let selected = reader.read_selected(Some(offsets.values())).unwrap().unwrap();
+            assert_eq!(selected.first().map(|part| part.column(0)), (count > 0).then_some(&expected), "{counts:?}");
+        }
+    }
+}

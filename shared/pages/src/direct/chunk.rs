@@ -1,7 +1,9 @@
-//! Reads the rows of one column chunk in order. A page that contains no requested row is not decompressed.
+//! Reads the rows of one column chunk in order. A page that contains no requested row is not decompressed, and nor
+//! is a dictionary that no such row uses.
 
 use super::hybrid::{Damaged, Hybrid};
 use super::nulls::{DecodedCells, count_values, value_indexes};
+use super::stored_texts::StoredTexts;
 use super::values::{Storage, append_texts, check_indexes, find_texts};
 use crate::general;
 use crate::literals::{LiteralReader, TAG_BYTES_MAX};
@@ -19,6 +21,10 @@ use std::sync::Arc;
 /// Maximum size of the definition levels of a page that is streamed from the file. A page with larger levels is read
 /// into memory as a whole, and charged to the worker's memory budget.
 const STREAMED_LEVEL_BYTES_MAX: usize = 32 * 1024;
+/// A selection of at most this many rows of a block is sparse: most row groups probably have none.
+const SPARSE_PICKS_MAX: usize = 2;
+/// Up to this many selected rows of a block, their strings are copied from a large dictionary one by one.
+const COPIED_PICKS_MAX: usize = 128;
 
 impl From<Damaged> for ParquetError {
     fn from(_: Damaged) -> Self {
@@ -55,6 +61,7 @@ enum Dictionary {
     Numbers(Bytes),
     /// A string dictionary, with the lengths of the entries that are too long for a formula.
     Texts(Arc<TextList>, HashMap<u32, usize>),
+    Stored(StoredTexts),
 }
 
 struct DataPage {
@@ -102,13 +109,16 @@ impl ChunkReader {
         scratch: &mut PageBuffers,
         out: &mut DecodedCells<'_>,
     ) -> Result<()> {
+        self.pages.is_sparse = picks.is_some_and(|picks| picks.len() <= SPARSE_PICKS_MAX);
+        let has_few_picks = picks.is_some_and(|picks| picks.len() <= COPIED_PICKS_MAX);
         let mut next = rows.start;
         loop {
             let wanted = picks.map_or(next, |picks| picks.first().map_or(rows.end, |pick| base + u64::from(*pick)));
             if wanted >= rows.end {
                 return Ok(());
             }
-            self.open_page_of(wanted, scratch)?;
+            self.open_page_of(wanted)?;
+            self.load_dictionary(has_few_picks, scratch)?;
             next = next.max(self.row);
             while self.row < next {
                 self.read_page((next - self.row).min(BLOCK_ROWS) as usize, Some(&[]), scratch, out)?;
@@ -124,14 +134,14 @@ impl ChunkReader {
         }
     }
 
-    fn open_page_of(&mut self, row: u64, scratch: &mut PageBuffers) -> Result<()> {
+    fn open_page_of(&mut self, row: u64) -> Result<()> {
         while row >= self.page_end {
             if let Some(DataPage { values: PageValues::Streamed(_), .. }) = self.page.take() {
                 self.pages.skip_next_page()?;
             }
             let rows = self.pages.next_rows().ok_or(Damaged)?;
             (self.row, self.page_end) = (self.page_end, self.page_end + rows.unwrap_or(0));
-            if rows.is_some() && row >= self.page_end {
+            if row >= self.page_end {
                 self.pages.skip_next_page()?;
                 continue;
             }
@@ -140,7 +150,7 @@ impl ChunkReader {
                 continue;
             }
             match self.pages.get_next_page()?.ok_or(Damaged)? {
-                page @ Page::DictionaryPage { .. } => self.dictionary = self.dictionary_of(page, scratch)?,
+                Page::DictionaryPage { .. } => return Err(Damaged.into()),
                 Page::DataPage { mut buf, encoding, .. } => {
                     // `CheckedPages` has checked the lengths of the levels.
                     let len = if self.is_optional {
@@ -157,6 +167,17 @@ impl ChunkReader {
                     self.page = Some(DataPage::new(levels, buf, encoding, self.storage)?);
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Reads the dictionary if the current page refers to it. Converts its strings, unless few rows are picked.
+    fn load_dictionary(&mut self, has_few_picks: bool, scratch: &mut PageBuffers) -> Result<()> {
+        let Some(DataPage { values: PageValues::Indexes(_), .. }) = self.page else { return Ok(()) };
+        if let Some(page) = self.pages.take_deferred_dictionary()? {
+            self.dictionary = self.dictionary_of(page, has_few_picks, scratch)?;
+        } else if let (Dictionary::Stored(stored), false) = (&self.dictionary, has_few_picks) {
+            self.dictionary = self.converted_texts(&stored.bytes, stored.count(), scratch)?;
         }
         Ok(())
     }
@@ -178,7 +199,7 @@ impl ChunkReader {
         Some(DataPage { levels, values: PageValues::Streamed(literals) })
     }
 
-    fn dictionary_of(&self, page: Page, scratch: &mut PageBuffers) -> Result<Dictionary> {
+    fn dictionary_of(&self, page: Page, has_few_picks: bool, scratch: &mut PageBuffers) -> Result<Dictionary> {
         if !page.is_dictionary_page() || !matches!(page.encoding(), Encoding::PLAIN | Encoding::PLAIN_DICTIONARY) {
             return Err(Damaged.into());
         }
@@ -187,8 +208,14 @@ impl ChunkReader {
             let len = Some(count * self.storage.width()).filter(|len| *len <= bytes.len()).ok_or(Damaged)?;
             return Ok(Dictionary::Numbers(bytes.slice(..len)));
         }
-        let (mut list, mut too_long, mut rest) =
-            (TextList::with_capacity(count, bytes.len()), HashMap::new(), &bytes[..]);
+        if has_few_picks && let Some(stored) = StoredTexts::new(bytes, count, &mut scratch.spans) {
+            return Ok(Dictionary::Stored(stored));
+        }
+        self.converted_texts(bytes, count, scratch)
+    }
+
+    fn converted_texts(&self, bytes: &[u8], count: usize, scratch: &mut PageBuffers) -> Result<Dictionary> {
+        let (mut list, mut too_long, mut rest) = (TextList::with_capacity(count, bytes.len()), HashMap::new(), bytes);
         while list.len() < count {
             let first = list.len();
             let len = find_texts(rest, (count - first).min(BLOCK_ROWS as usize), &mut scratch.spans)?;
@@ -311,6 +338,7 @@ impl ChunkReader {
                             out.too_long.extend(refused);
                         }
                     }
+                    (Dictionary::Stored(stored), Column::String(texts)) => stored.append_to(texts, indexes)?,
                     (Dictionary::Numbers(entries), numbers) => {
                         self.storage.append_numbers(entries, Some(indexes), numbers)?;
                     }
@@ -332,7 +360,7 @@ impl ChunkReader {
         }
         if self.pages.next_rows() == Some(None) {
             let page = self.pages.get_next_page()?.ok_or(Damaged)?;
-            self.dictionary = self.dictionary_of(page, scratch)?;
+            self.dictionary = self.dictionary_of(page, false, scratch)?;
         }
         let Dictionary::Texts(entries, _) = &self.dictionary else { return Ok(true) };
         Ok(entries.parts().1.iter().all(|(start, end)| (end - start) as u64 <= row_bytes))

@@ -3,6 +3,7 @@
 mod chunk;
 mod hybrid;
 mod nulls;
+mod stored_texts;
 #[cfg(test)]
 mod tests;
 mod values;

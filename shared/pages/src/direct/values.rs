@@ -133,13 +133,16 @@ pub(super) fn check_indexes(indexes: &[u32], len: usize) -> Result<(), Damaged> 
 /// Replaces the contents of `spans` with the start and end offsets of the first `count` plain-encoded strings in
 /// `bytes`. Returns the number of bytes that these strings occupy.
 pub(super) fn find_texts(bytes: &[u8], count: usize, spans: &mut Vec<(usize, usize)>) -> Result<usize, Damaged> {
-    spans.clear();
+    /// Each length depends on the previous one, so a load this far ahead brings them into the CPU cache in time.
+    const AHEAD_BYTES: usize = 512;
+    spans.resize(count, (0, 0));
     let mut end = 0_usize;
-    for _ in 0..count {
+    for span in spans {
+        std::hint::black_box(bytes.get(end.wrapping_add(AHEAD_BYTES)).map_or(0, |byte| *byte));
         let len = bytes.get(end..).and_then(<[u8]>::first_chunk).ok_or(Damaged)?;
         let start = end.wrapping_add(4);
         end = start.wrapping_add(u32::from_le_bytes(*len) as usize);
-        spans.push((start, end));
+        *span = (start, end);
     }
     if end <= bytes.len() { Ok(end) } else { Err(Damaged) }
 }
