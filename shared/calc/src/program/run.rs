@@ -510,6 +510,17 @@ impl<'a> Shard<'a> {
         let end = if self.spec.format == RowFormat::Parquet { u64::MAX } else { self.task.range.end };
         while rows.next(&mut block)? && block.first_row < end {
             let len = block.len as u64;
+            // Do not count rows beyond the shard's range. They are read only to complete a row group, and another shard
+            // counts them.
+            let counted = len.min(self.task.range.end.saturating_sub(block.first_row));
+            // Groups and selected rows need no empty blocks, unlike the reductions that merge by block number. The
+            // first block is never skipped, because it loads the groups of an earlier pass.
+            if self.rows > 0 && filter.is_some() && rows.is_pruned() && (is_grouped || rows.select(Some(&[]))?) {
+                self.task.control.check()?;
+                self.rows += counted;
+                self.task.control.add_rows(counted);
+                continue;
+            }
             let mut unreadable = match on_error {
                 // In a sample, a bad row means that a single draw failed. That draw is null, and the row is kept.
                 OnError::Null if matches!(self.spec.kind, JobKind::Sample { .. }) => {
@@ -554,9 +565,6 @@ impl<'a> Shard<'a> {
                 }
             }
             self.reduce(&block, own.offsets, &mut values)?;
-            // Do not count rows beyond the shard's range. They are read only to complete a row group, and another shard
-            // counts them.
-            let counted = len.min(self.task.range.end.saturating_sub(block.first_row));
             self.formulas.errors.retain(|error| error.row < self.task.range.end);
             self.rows += counted;
             self.task.control.add_rows(counted);

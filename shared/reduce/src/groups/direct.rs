@@ -18,6 +18,8 @@ const STABLE_CELLS_MAX: usize = 1 << 21;
 /// Maximum number of cells in a new lookup array, per row of the block that it is built for. Clearing a larger array
 /// would cost more than hashing the rows.
 const CELLS_PER_ROW: usize = 1024;
+/// Dictionaries of at most this size are compared by their strings. A partition column has a new one in every block.
+const COMPARED_BYTES_MAX: usize = 4096;
 /// Marks a cell of the lookup array whose group is being looked up in the hash table.
 const PENDING: u32 = NO_GROUP - 1;
 
@@ -76,7 +78,9 @@ impl Axis {
 
     fn covers(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Dictionary(own), Self::Dictionary(other)) => Arc::ptr_eq(own, other),
+            (Self::Dictionary(own), Self::Dictionary(other)) => {
+                Arc::ptr_eq(own, other) || (own.memory_bytes() <= COMPARED_BYTES_MAX && own.iter().eq(other.iter()))
+            }
             (Self::Range { low, len, scale }, Self::Range { low: first, len: count, scale: same }) => {
                 scale == same && low <= first && first.abs_diff(*low).saturating_add(*count as u64) <= *len as u64
             }
