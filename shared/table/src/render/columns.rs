@@ -63,7 +63,7 @@ impl ColumnsRenderer {
                             out.push(b',');
                         }
                         match *cell {
-                            OutputCell::Input(column) => write_csv_value(out, batch.column(column), row),
+                            OutputCell::Input(column) => write_csv_value(out, batch.column(column).as_ref(), row),
                             OutputCell::Computed(formula) => computed(values, formula, row).csv(out, b','),
                         }
                     }
@@ -256,7 +256,7 @@ fn write_bare(out: &mut Vec<u8>, array: &dyn Array, row: usize) -> bool {
     }
     macro_rules! decimal {
         ($ty:ty, $scale:expr) => {
-            write_decimal(out, &native::<$ty>(array, row).to_string(), *$scale)
+            write_decimal(out, itoa::Buffer::new().format(native::<$ty>(array, row)), *$scale)
         };
     }
     match array.data_type() {
@@ -276,7 +276,7 @@ fn write_bare(out: &mut Vec<u8>, array: &dyn Array, row: usize) -> bool {
         DataType::Decimal32(_, scale) => decimal!(Decimal32Type, scale),
         DataType::Decimal64(_, scale) => decimal!(Decimal64Type, scale),
         DataType::Decimal128(_, scale) => decimal!(Decimal128Type, scale),
-        DataType::Decimal256(_, scale) => decimal!(Decimal256Type, scale),
+        DataType::Decimal256(_, scale) => write_decimal(out, &native::<Decimal256Type>(array, row).to_string(), *scale),
         _ => return false,
     }
     true

@@ -1,7 +1,5 @@
 //! Formats the decimals of columnar tables as text.
 
-use std::io::Write;
-
 /// Writes `units / 10^scale` with `scale` decimal places. `scale` must be at most 18. A scale of 0 writes an integer.
 #[inline(always)]
 pub(super) fn write_units(out: &mut Vec<u8>, units: i64, scale: u8) {
@@ -34,11 +32,12 @@ pub(super) fn write_decimal(out: &mut Vec<u8>, digits: &str, scale: i8) {
         out.extend_from_slice(digits.as_bytes());
         let zeros = if digits == "0" { 0 } else { places };
         out.extend(std::iter::repeat_n(b'0', zeros));
-    } else if digits.len() > places {
-        let (whole, fraction) = digits.split_at(digits.len() - places);
-        let _ = write!(out, "{whole}.{fraction}");
     } else {
-        let _ = write!(out, "0.{digits:0>places$}");
+        let (whole, fraction) = digits.as_bytes().split_at(digits.len().saturating_sub(places));
+        out.extend_from_slice(if whole.is_empty() { b"0" } else { whole });
+        out.push(b'.');
+        out.extend(std::iter::repeat_n(b'0', places - fraction.len()));
+        out.extend_from_slice(fraction);
     }
 }
 
