@@ -20,8 +20,8 @@ thread_local! {
     static IDLE: Arc<IdleBuffers> = Arc::default();
 }
 
-/// A buffer that returns to the thread that filled it. Shards pass pages to their neighbours, often in one direction, so
-/// that one thread would otherwise keep allocating.
+/// A buffer that returns to the thread that filled it. Shards pass pages to their neighbours, often in one direction,
+/// so one thread would otherwise keep allocating.
 struct ReusedBuffer {
     bytes: Vec<u8>,
     pool: Weak<IdleBuffers>,

@@ -35,7 +35,7 @@ const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
 const SPLIT_BYTES_MIN: u32 = 128 * 1024;
 /// A column chunk of a local file is read at once if it has at most this size. Otherwise each page takes two reads.
 const SMALL_CHUNK_BYTES_MAX: u64 = 32 * 1024;
-/// The same limit for a chunk with a dictionary, whose pages are too small to be streamed, if one shard reads all its rows.
+/// The same limit for a chunk with a dictionary, whose pages are not streamed, if it lies within the shard.
 const CODED_CHUNK_BYTES_MAX: u64 = 256 * 1024;
 /// Small chunks are read at once only while less than this part of the memory budget is used.
 const SMALL_CHUNKS_PART: u64 = 16;

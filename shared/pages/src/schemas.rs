@@ -13,7 +13,7 @@ thread_local! {
     static LATEST: RefCell<Option<(Vec<u8>, SchemaDescPtr)>> = const { RefCell::new(None) };
 }
 
-/// Returns the schema of a footer that has passed `check_footer`, or `None` if it is large, invalid or not at the start.
+/// Returns the schema of a footer that has passed `check_footer`, unless it is large, invalid or not at the start.
 pub(super) fn shared_schema(footer: &[u8]) -> Option<SchemaDescPtr> {
     LATEST.with_borrow_mut(|latest| {
         if latest.as_ref().is_none_or(|(prefix, _)| !footer.starts_with(prefix)) {

@@ -1,4 +1,4 @@
-//! Passes the row counts of a dataset's files from its planner to an index in the same process, which then opens no file.
+//! Passes a dataset's row counts from its planner to an index in the same process, which then opens no file.
 
 use parking_lot::Mutex;
 use quipu_spec::dataset::{PartLocation, TablePart};
