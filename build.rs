@@ -60,8 +60,8 @@ pub(crate) fn watched_paths(root: &Path) -> Vec<PathBuf> {
     let mut paths = vec![root.join(COMMIT_FILE)];
     paths.extend(git_path("HEAD"));
     if let Some(branch) = git(root, &["symbolic-ref", "HEAD"]) {
-        // A packed branch has no file until its next commit, which also extends its log. Without a log, the directory
-        // of all references has to do.
+        // A branch in `packed-refs` has no ref file until its next commit, so watch its reflog, which that commit also
+        // changes. If there is no reflog, watch the whole `refs` directory.
         let candidates = [branch.clone(), format!("logs/{branch}"), "refs".to_owned()];
         paths.extend(candidates.iter().filter_map(|name| git_path(name)).find(|path| path.exists()));
     }

@@ -30,14 +30,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// The stack size of a main thread, on which the binary runs its commands.
+/// The stack size of a command's thread. It matches the main thread's stack, on which the `quipu` binary runs commands.
 const STACK_BYTES: usize = 8 << 20;
 /// How long a brief job is attempted on the caller's thread, which cannot handle Ctrl-C meanwhile. Another thread
 /// would cost more than most such jobs.
 const BRIEF_TIMEOUT: Duration = Duration::from_millis(100);
-/// The most rows of a brief job that sorts, groups or joins them, and whose time is therefore hard to estimate.
+/// The row limit of a brief job that sorts, groups or joins. The run time of such a job is hard to estimate.
 const BRIEF_ROWS_MAX: u64 = 32_768;
-/// The most rows of any other brief job.
+/// The row limit of any other brief job.
 const BRIEF_STREAMED_ROWS_MAX: u64 = 4 << 20;
 
 /// The fields of a [`ColumnCaveat`], in declaration order.
@@ -211,7 +211,7 @@ fn on_pool(others: usize, task: &(dyn Fn() + Sync)) {
     Python::attach(|py| assisted(py, others, task, |_| task()));
 }
 
-/// Spreads the shards of a job that has its own thread. It may outlive the interpreter, which the pool needs.
+/// Runs the shards of a background job on new threads. The pool needs the interpreter, which the job may outlive.
 fn on_new_threads(others: usize, task: &(dyn Fn() + Sync)) {
     std::thread::scope(|scope| {
         for _ in 0..others {

@@ -114,7 +114,7 @@ fn literal(value: Scalar) -> Option<String> {
     let text = match value {
         Scalar::Empty => "null".into(),
         Scalar::Boolean(boolean) => boolean.to_string(),
-        // Its magnitude would be read as a float.
+        // The literal 9223372036854775808 would be parsed as a float before it is negated.
         Scalar::Int(i64::MIN) => format!("{} - 1", i64::MIN + 1),
         Scalar::Int(int) => int.to_string(),
         Scalar::Float(float) if float.is_nan() => "nan".into(),

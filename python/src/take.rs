@@ -22,9 +22,9 @@ use std::sync::Arc;
 
 /// The estimated cost of taking one value.
 const VALUE_NS: f64 = 2.0;
-/// The output rows of a morsel, and so of a chunk of strings.
+/// The number of output rows per morsel. Each morsel produces one chunk of a string column.
 const MORSEL_ROWS: usize = 32 * 1024;
-/// The most input rows of a morsel, so that threads also share a sparse mask.
+/// The maximum input rows per morsel, so that a sparse mask is also divided among threads.
 const MORSEL_SPAN_MAX: usize = 128 * 1024;
 /// A mask is cut at multiples of this many rows.
 const CUT_ROWS: usize = 4096;
@@ -457,7 +457,7 @@ fn take_texts(runs: &[RowRun<'_>], column: usize, len: usize) -> ArrayRef {
     Arc::new(taken)
 }
 
-/// Continues the offsets in `ends`, of which the first is set, and copies those strings to `out` that fit.
+/// Writes the strings' end offsets to `ends`, starting from `ends[0]`, and copies each string that fits into `out`.
 #[inline(never)]
 fn copy_texts<const N: usize>(run: &RowRun<'_>, texts: &LargeStringArray, ends: &mut [i64], out: &mut [u8]) {
     let (source, offsets, mut at) = (texts.value_data(), texts.value_offsets(), ends[0] as usize);

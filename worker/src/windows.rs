@@ -247,7 +247,7 @@ impl<'a> ChunkWriter<'a> {
         appended.map_err(|error| AttemptFailure::new(error.to_string(), None))
     }
 
-    /// Returns the identity that the run has if it ends here.
+    /// Returns the id that the run would have if no more data were written to it.
     fn id(&self) -> StageRun {
         self.index.encode(self.task.first_row).1
     }

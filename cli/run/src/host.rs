@@ -63,7 +63,7 @@ pub struct CommandHost {
     pub(crate) layout: OnceLock<RowLayout>,
     /// The job that the command submitted, showed, waited for or cancelled.
     pub(crate) job: OnceLock<JobView>,
-    /// For a pass without a cluster, the rows of its table, and how often `control` counts each.
+    /// For a pass without a cluster: the table's row count, and how many times `control` counts each row.
     pass: Mutex<Option<(u64, u64)>>,
     /// Whether an attempt has given up because it would probably miss its deadline.
     is_too_long: AtomicBool,
@@ -176,7 +176,7 @@ fn omit_inputs(
     for (cell, name) in layout.cells().iter().zip(layout.headers(|input| &schema.columns[input].name)) {
         let (kept, selected) = match *cell {
             OutputCell::Input(input) if Some(input) == numbers => continue,
-            // A binding with a column's name replaces its nulls.
+            // A binding that has the name of a column replaces that column's nulls.
             OutputCell::Input(input) if spec.bindings.iter().any(|(bound, _)| *bound == variable(input)) => {
                 (None, Some(variable(input)))
             }

@@ -53,7 +53,7 @@ pub enum HostedOutput {
 
 /// The rows of a job, in input order.
 pub struct CollectedRows {
-    /// Its numbers share no memory with any other column. A null float has the value NaN.
+    /// The rows. Numeric columns share no memory with other columns, and a null float is stored as NaN.
     pub batch: RecordBatch,
     /// For each input row, whether it is in the output. This replaces the column of row numbers.
     pub mask: Option<BooleanBuffer>,

@@ -84,7 +84,7 @@ pub fn merge<'p>(partials: &[&'p [u8]]) -> Result<(HostedOutput, Vec<String>), F
     }
     let (bytes, estimates) =
         program.result_shape().finish_with_estimates(merged, 0, 0, u64::MAX).map_err(reduce_failure)?;
-    // Each warning ends with how to get the exact value, which for a quantile takes passes that partitions do not have.
+    // Strip each warning's advice on exact values. An exact quantile needs more passes, which partitions cannot run.
     let without_remedy = |warning: &String| warning.rsplit_once("; ").map_or(&**warning, |(fact, _)| fact).to_owned();
     let warnings = estimate_warnings(&estimates).iter().map(without_remedy).collect();
     Ok((HostedOutput::from_results(&spec, bytes, None)?, warnings))

@@ -22,7 +22,7 @@ pub(crate) const MASTER_TRIM_PERIOD: Duration = Duration::from_secs(10);
 pub(crate) const WORKER_TRIM_PERIOD: Duration = Duration::from_secs(60);
 /// Approximate size of the chunks that an upload or a shard's input holds in memory at once.
 const TRANSFER_BYTES: usize = 2 << 20;
-/// The most freed memory at the end of an arena that is kept for later shards.
+/// The maximum bytes of freed memory that the allocator keeps at the end of an arena, for reuse by later shards.
 const KEPT_BYTES_MAX: u64 = 64 << 20;
 
 /// Makes the allocator keep freed buffers for the next shard, because getting new pages from the system takes longer

@@ -61,8 +61,8 @@ impl PolicyKey {
 
 /// The cache key of a checked formula.
 ///
-/// Only a parsed formula tells which variables matter to it. So the first entry of a formula has the key of its text and
-/// policy alone, and the entries for other types of its variables have keys [with those types](Self::with_types).
+/// The variables that a formula depends on are unknown until it is parsed, so its first cache entry is keyed only by
+/// its text and policy. Entries for other variable types add those types to the key; see [`Self::with_types`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct FormulaKey([u8; 32]);
 

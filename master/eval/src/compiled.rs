@@ -66,7 +66,7 @@ impl CompiledFormula {
             let plan = Plan::new(formula, &columns, &[], limits, TierChoice::Interpreter);
             let typed = plan.vectorised().filter(|typed| typed.calls() <= CALLS_MAX)?;
             let program = RowProgram::new(&plan, &columns)?.bounded(TEXT_BYTES_MAX, CALL_FUEL_MAX);
-            // A block cannot be interrupted, so its rows must not be able to spend much fuel.
+            // A block cannot be interrupted, so use block evaluation only if no row can consume much fuel.
             let runs_blocks = !has_nulls && !typed.has_texts();
             let block_types = runs_blocks.then(|| columns.iter().map(|(_, ty)| *ty).collect());
             let block_row_ns = (columns.len() + 1) as f64 * COPY_NS + typed.cost_ns();

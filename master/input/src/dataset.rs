@@ -146,8 +146,9 @@ fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) ->
     let is_cached = parts.iter().all(|part| match part.place {
         // The master needs the footer of an uploaded part to send its row groups.
         PartLocation::Uploaded { .. } => false,
-        // Only an embedded master reads outside shared directories. Its client has just decoded the footers, so reading
-        // them costs little more than the cache key, for which the first shard would wait.
+        // Skip the cache for files outside shared directories, which only an embedded master reads. Its client has just
+        // decoded their footers, so reading them again costs little more than computing the cache key, which would
+        // delay the first shard.
         PartLocation::Shared { .. } => opener.dir(part).is_some(),
         PartLocation::Object(_) => true,
     });

@@ -148,7 +148,7 @@ fn widen(dtype: Dtype, from: &[u8], to: &mut [u8]) {
 fn narrow(source: Dtype, target: Dtype, from: &[u8], to: &mut [u8]) -> bool {
     let bits = (8 * target.size()).min(63);
     let is_signed = matches!(target, Dtype::Int8 | Dtype::Int16 | Dtype::Int32);
-    // With this bias, an int fits if it has no higher bit than `bits`.
+    // After adding this bias, an int is in range if it fits in `bits` unsigned bits.
     let bias = i64::from(is_signed) << (bits - 1);
     let mut union = 0;
     let mut checked = |int: i64| {

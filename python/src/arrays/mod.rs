@@ -95,7 +95,8 @@ impl BorrowedArray {
         (self.buffer.buf_ptr().addr() | offsets).is_multiple_of(self.dtype.size())
     }
 
-    /// Returns the addresses that some axes span from the first element. Each axis is a length and a stride.
+    /// Returns the address range that `axes` cover, starting from the first element. Each axis is a length and a
+    /// stride.
     fn span(&self, axes: impl Iterator<Item = (usize, isize)>) -> Range<isize> {
         let first = self.buffer.buf_ptr().addr().cast_signed();
         let element = first..first + self.dtype.size().cast_signed();

@@ -16,7 +16,7 @@ const INNER_EXTENT_MIN: usize = 7;
 const PREFETCHED_LINES: usize = 32;
 /// Runs count as scattered if they are at most this long, and further apart than this.
 const SCATTERED_BYTES: usize = 512;
-/// The number of scattered runs by which prefetching is ahead of the copy.
+/// The prefetch distance for scattered runs, counted in runs.
 const PREFETCHED_RUNS: isize = 16;
 
 /// The copied and the widened elements of one tile of one array.
@@ -66,7 +66,7 @@ impl<'a> TiledArray<'a> {
     /// Returns the format of each run, or `None` if compiled code needs a copy of the tile.
     pub(crate) fn run_format(&self, tiling: &Tiling<'_>) -> Option<ElementFormat> {
         let format = ElementFormat { stride: self.strides[0], ..self.dtype().format() };
-        // The stride with which the next axis would continue a run. Nothing continues an axis that is cut.
+        // The stride that the next axis needs in order to extend the run; `None` after an axis that tiles divide.
         let mut continuing = Some(format.stride);
         for (index, (axis, &stride)) in tiling.axes.iter().zip(&self.strides).enumerate() {
             let is_transposed = stride != 0 && stride.abs() < format.stride.abs();

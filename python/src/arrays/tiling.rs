@@ -3,21 +3,21 @@
 
 use super::{BorrowedArray, PerAxis};
 
-/// The elements of a tile that is copied or read more than once.
+/// The number of elements of a tile that is copied or read more than once.
 const TILE_ROWS: usize = 4096;
-/// The elements of a tile that is read and written once, in place.
+/// The number of elements of a tile that is read and written once, in place.
 const STREAMED_TILE_ROWS: usize = 1 << 14;
-/// From this extent of the innermost axis, a call of compiled code for each line of a tile is faster than a copy.
+/// The minimum extent of the innermost axis at which calling compiled code per line is faster than copying the tile.
 const LINE_ROWS_MIN: usize = 64;
-/// From this length of the innermost axis, a tile has no other axis, so that it can be read in place.
+/// If the innermost axis is at least this long, tiles are one-dimensional, so that they can be read in place.
 const RUN_ROWS_MIN: usize = 512;
 /// If an array is contiguous along another axis than the innermost, a tile has this extent along that axis, so that it
 /// uses whole cache lines of both orders.
 const TRANSPOSED_EXTENT: usize = 32;
-/// The elements of such a tile. The other arrays need long runs along the innermost axis. Their length is no power of
-/// two, so that the lines of a copy fall into different cache sets.
+/// The number of elements of a transposed tile. The other arrays need long runs along the innermost axis. The run
+/// length is not a power of two, so that the copied lines fall into different cache sets.
 const TRANSPOSED_TILE_ROWS: usize = 496 * TRANSPOSED_EXTENT;
-/// A cut innermost axis has an extent that is a multiple of this, so that vector loops have no remainder.
+/// If tiles divide the innermost axis, their extent is a multiple of this, so that vector loops have no remainder.
 const EXTENT_MULTIPLE: usize = 16;
 
 /// The broadcast shape of some arrays, and the order in which its axes are traversed.
@@ -50,7 +50,7 @@ impl LoopOrder {
             let strides = inputs.iter().chain(&out).map(|array| (array.stride(axis).abs(), array.stride(other).abs()));
             strides.filter(|(own, other)| *own != 0 && *other != 0).map(|(own, other)| (other - own).signum()).sum()
         };
-        // An insertion sort, because the votes need not form a total order.
+        // Use an insertion sort, because the arrays' majority votes on pairs of axes need not form a total order.
         let mut axes = PerAxis::new();
         for axis in (0..rank).filter(|axis| shape[rank - 1 - axis] > 1) {
             let position = axes.iter().position(|other| votes_for_inside(axis, *other) > 0);
@@ -126,8 +126,8 @@ pub(crate) struct ArrayTile {
 }
 
 impl<'a> Tiling<'a> {
-    /// Cuts `arrays` into tiles of at most about `rows_max` elements. `streams` says that elements in native byte
-    /// order are accessed once and in place, so that their tiles need not fit in the cache.
+    /// Divides `arrays` into tiles of up to about `rows_max` elements. Set `streams` if each element in native byte
+    /// order is accessed only once and in place; tiles may then be larger than the CPU cache.
     pub(crate) fn new(order: &'a LoopOrder, arrays: &[&BorrowedArray], rows_max: usize, streams: bool) -> Self {
         let mut axes = merged_axes(order, arrays);
         let inner = axes[0];

@@ -53,13 +53,13 @@ impl<'a> ArrayOperand<'a> {
     }
 }
 
-/// How a call wants its result.
+/// The caller's requirements for the result array.
 #[derive(Clone, Copy)]
 pub(super) struct ArrayRequest<'a, 'py> {
     pub(super) out: Option<&'a Bound<'py, PyAny>>,
     /// The dtype of a new array, if not that of the formula.
     pub(super) dtype: Option<Dtype>,
-    /// The variables that come from pandas. NaN is null in these, and then also in a new array of floats.
+    /// The variables that are pandas Series. NaN means null in them, and also in a newly allocated float result.
     pub(super) series: &'a [String],
 }
 
@@ -126,11 +126,11 @@ struct PendingTile {
 
 /// What happens to a tile that has null results.
 enum NullHandling<'a> {
-    /// They are NaN.
+    /// Null results are written as NaN.
     Nan,
     /// The call fails, because `out` has no mask.
     Refuse,
-    /// The rest of the morsel is evaluated once there is a mask.
+    /// The rest of the morsel is postponed until a mask has been allocated.
     Postpone,
     Mask(TiledArray<'a>),
 }

@@ -8,7 +8,7 @@ use crate::arrays::{ArrayTile, Dtype, PerAxis, TileBuffer, TiledArray, Tiling, b
 use quipu_calc::engine::{ElementFormat, StridedCode, StridedScratch};
 use std::sync::Arc;
 
-/// A column with its array. Without an array, the column has its one value.
+/// An input column and its array. The array is `None` for a scalar, whose value is in the column.
 pub(super) type TileInput<'a> = (TileColumn<'a>, Option<TiledArray<'a>>);
 
 pub(super) struct FusedCall {
@@ -28,7 +28,7 @@ enum RunElements<'a> {
     Linear(*mut u8, usize),
 }
 
-/// A tile that is ready for the code. It borrows the buffers to which it points.
+/// The arguments of the compiled code for one tile. They borrow the buffers that they point to.
 pub(super) struct TileRuns<'a> {
     code: &'a StridedCode,
     tiling: &'a Tiling<'a>,
@@ -37,7 +37,7 @@ pub(super) struct TileRuns<'a> {
 }
 
 impl FusedCall {
-    /// Returns the dtype that the code writes: `out` if it can, and otherwise the program's.
+    /// Returns the dtype that the compiled code writes: `out` if that is supported, or else the program's dtype.
     pub(super) fn result_dtype(program: &TileProgram, out: Dtype) -> Dtype {
         if out.column_type() == program.dtype.column_type() && out.format().is_writable() { out } else { program.dtype }
     }
@@ -64,7 +64,7 @@ impl FusedCall {
             }
         }
         let dtype = Self::result_dtype(program, out.dtype());
-        // With an overlap, only the code can say whether it needs a buffer, so `out` must have the format of one.
+        // If `out` overlaps an input, the code may have to write to a buffer instead, so both must be contiguous.
         let suits = |format: &ElementFormat| if overlaps { format.is_contiguous() } else { format.is_writable() };
         let direct = if dtype == out.dtype() && trails { out.run_format(tiling).filter(suits) } else { None };
         formats.push(direct.unwrap_or(dtype.format()));

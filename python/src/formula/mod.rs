@@ -44,7 +44,8 @@ struct UnreadWord {
     word: String,
     key: Py<PyString>,
     is_declared: bool,
-    /// Whether the formula may be read differently if this word is a variable, as `True` and the `xs` of `xs[0]` may.
+    /// Whether defining a variable with this name may change how the formula is parsed. Examples are `True`, and `xs`
+    /// in `xs[0]`.
     is_ambiguous: bool,
 }
 
@@ -170,7 +171,7 @@ impl NativeFormula {
         let bounds = formula.bound_variables();
         symbols.defers_bounds = !bounds.is_empty();
         if let Err(error) = formula.check(&symbols) {
-            // `True + 1` is valid if `True` is a variable.
+            // Retry with ambiguous names as variables: `True + 1` is valid if `True` is a variable.
             let names = Vec::from_iter(ambiguous.into_iter().filter(|name| name.starts_with(char::is_alphabetic)));
             let other = if names.is_empty() { None } else { Self::new(py, text.clone(), options, Some(names)).ok() };
             return other.ok_or_else(|| refused(error));

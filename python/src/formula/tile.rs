@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 
 pub(super) type PerColumn<T> = SmallVec<[T; 8]>;
 
-/// Code is compiled each time that this many rows have lacked it. Interpreting them takes about as long as compiling.
+/// Compile once this many rows have been interpreted, which takes about as long as compiling.
 const COMPILED_ROWS_MIN: usize = 1 << 16;
 /// From this length, a formula gains more from compiling, so each of its rows counts [`LONG_WEIGHT`] times.
 const LONG_INSTRUCTIONS_MIN: usize = 20;
@@ -78,7 +78,7 @@ pub(super) struct TileProgram {
 }
 
 impl TileProgram {
-    /// `columns` has the type of each column, and whether its NaNs are null. `is_series` says that the result is one.
+    /// `columns` has the type of each column, and whether its NaNs are null. Set `is_series` for a pandas result.
     pub(super) fn new(expression: &Expression, columns: &[(RegisterType, bool)], is_series: bool) -> Option<Self> {
         let plan = expression.plan();
         let dtype = match plan.output_type() {
@@ -119,7 +119,8 @@ impl TileProgram {
         code
     }
 
-    /// Returns the error of a failed row. This takes a new evaluator, because each explains only its first failures.
+    /// Returns the error of a failed row. Creates a new evaluator, because an evaluator reports the errors of only its
+    /// first few failed rows.
     pub(super) fn explain(&self, columns: &[TileColumn<'_>], row: usize) -> Option<RowError> {
         self.expression.column_evaluator().evaluate_array(&to_batch(columns, row..row + 1).ok()?).ok()?.1.pop()
     }
@@ -134,7 +135,7 @@ pub(super) struct TileEvaluator {
 
 impl TileEvaluator {
     /// Writes the results to `out`, and returns the failed rows. Null and failed rows are NaN, 0 or false, and 1 in
-    /// `mask`. On entry, that has a byte for each row if the program [has a mask](TileProgram::has_mask).
+    /// `mask`. On entry, `mask` has a byte for each row if the program [has a mask](TileProgram::has_mask).
     pub(super) fn evaluate(
         &mut self,
         program: &TileProgram,

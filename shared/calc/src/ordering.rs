@@ -30,7 +30,7 @@ pub fn is_computation(key: &str) -> bool {
     has_operator(key) || Formula::parse(key, &FormulaLimits::CEILING).is_ok_and(|formula| formula.is_respelled())
 }
 
-/// Returns whether a sort key has a call or the sign of a standard operator.
+/// Returns whether a sort key contains a function call or a standard operator.
 pub fn has_operator(key: &str) -> bool {
     unquoted(key).is_none() && key.contains(|c| "(+-*/%^<>=!&|".contains(c))
 }

@@ -6,8 +6,8 @@ use quipu_spec::job::Reduction;
 pub const HISTOGRAM_PROBES: [f64; 4] = [0.0, 0.01, 0.99, 1.0];
 const BINS_MAX: u32 = 60;
 
-/// Returns a histogram with round edges, or with edges between whole numbers. A long tail is cut off, because it would
-/// leave only a few bins for all other values.
+/// Returns a histogram whose bin edges are round numbers or, if `is_whole`, lie halfway between integers. A long tail
+/// is cut off, because it would leave only a few bins for all other values.
 pub fn histogram_bins([min, low, high, max]: [f64; 4], is_whole: bool) -> Reduction {
     let margin = if low < high { (high - low) / 3.0 } else { f64::INFINITY };
     let (min, max) = (min.max(low - margin), max.min(high + margin));

@@ -144,7 +144,7 @@ fn shared_views(array: &dyn Array) -> Option<(Vec<usize>, Vec<u32>)> {
     (firsts.len() <= texts.len() / 2).then_some((firsts, codes))
 }
 
-/// Returns whether each view contains its string.
+/// Returns whether every string is short enough to be stored inline in its Arrow view.
 fn are_inline(texts: &StringViewArray) -> bool {
     texts.views().iter().all(|view| *view as u32 <= INLINE_BYTES_MAX)
 }

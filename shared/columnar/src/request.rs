@@ -84,7 +84,7 @@ pub struct FileSlice {
     pub origins: Vec<ColumnOrigin>,
     /// The cache of the file's pages.
     pub kept: Arc<KeptPages>,
-    /// The check of a dataset's file; `None` for a table of one file, which the caller checks.
+    /// Detects changes to a dataset's file. `None` for a single-file table, which the caller checks itself.
     pub check: Option<ReadCheck>,
 }
 

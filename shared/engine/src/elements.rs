@@ -41,7 +41,7 @@ pub(super) fn read(
     false
 }
 
-/// Returns whether all `taken` rows have this index.
+/// Returns whether `indexes` equals `index` in every `taken` row.
 #[multiversion(targets("x86_64+avx2"))]
 fn are_all(index: u64, indexes: Lanes<'_>, taken: Lanes<'_>) -> bool {
     let mut differences = 0;

@@ -45,8 +45,8 @@ impl RowChecks<'_> {
 /// quotient then has a relative distance of at least 2^-50 from the nearest integer, while the relative rounding error
 /// is at most 2^-53.
 pub(super) const FLOAT_DIVISION_BITS: u32 = 50;
-/// 1.5 * 2^52. Adding an int of at most 51 bits to this float changes its bit pattern by that int, which converts
-/// between the two types on processors that have no vector instruction for it.
+/// The float 1.5 * 2^52. Adding an int of at most 51 bits to this float changes its bit pattern by that int, which
+/// converts between the two types on processors that have no vector instruction for it.
 pub(super) const CONVERSION_OFFSET: f64 = 6_755_399_441_055_744.0;
 
 #[inline(always)]

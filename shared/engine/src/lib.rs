@@ -167,8 +167,8 @@ impl Engine {
         Ok(self)
     }
 
-    /// Declares that all valid values are only summed and counted. The int 0 in a formula such as `max(x, 0)` may then
-    /// take the type of the other rows, which is much faster than a mixed column.
+    /// Declares that the caller only sums and counts the results. A formula such as `max(x, 0)` may then return its int
+    /// 0 as a float or decimal, like its other rows, which is much faster than building a mixed column.
     pub fn only_for_sums(&mut self) {
         self.is_only_summed = self.plan.vectorised().is_some_and(|typed| !typed.makes_nulls());
     }
@@ -302,7 +302,7 @@ impl Engine {
                 let (others, rest) = wide.split_at_mut(rows);
                 let (ints, are_ints) = rest.split_at_mut(rows);
                 let failed = compute(ResultSlots::Bits(&mut [others, ints, are_ints]));
-                // The row states are final unless a row has failed or an input is null.
+                // `write_for_sum` needs the final row states, which a failed row or a null input could still change.
                 let is_summed = self.is_only_summed && !failed && block.nulls.iter().all(Option::is_none);
                 let scale = typed.result_scale(0);
                 if !(is_summed && mixed::write_for_sum([others, ints, are_ints], scale, &values.states, column)) {

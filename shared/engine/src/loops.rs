@@ -1,7 +1,7 @@
 //! Runs loops across rows: each step advances all unfinished rows of a chunk, compiled or interpreted.
 //!
-//! The unfinished rows occupy the first lanes of a loop's columns. A row that ends or fails gives its lane to the last
-//! one, so no step computes finished rows. Lanes are independent, so their order changes no result.
+//! The unfinished rows occupy the first lanes of a loop's columns. When a row ends or fails, the last unfinished row
+//! moves into its lane, so no step computes finished rows. Lanes are independent, so their order changes no result.
 
 use super::calls::{CHUNK_ROWS, CallContext};
 use super::elements;
@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const COLUMNS_MAX: usize = 512;
 /// Steps between two checks for cancellation or a passed deadline.
 const STEPS_UNCHECKED: u32 = 64;
-/// A process interprets a stage for this many lanes, summed over the steps, before it compiles the stage.
+/// A stage is JIT-compiled once the process has interpreted it for this many lanes, summed over all steps.
 #[cfg(feature = "jit")]
 const JIT_LANES_MIN: u64 = 500_000;
 /// Compiled code is fastest for multiples of this many lanes, and flags are tested in groups of this size.
@@ -33,7 +33,7 @@ const GROUP_LANES: usize = 16;
 /// The loops and indexed values of a formula, ready to run. Shared by threads.
 #[derive(Debug)]
 pub(super) struct LoopProgram {
-    /// Each loop, with the programs of those of its stages that are formulas.
+    /// Each loop, with one program for each of its `LoopStage::Formula` stages.
     loops: Vec<(TypedLoop, Vec<StageProgram>)>,
     elements: Vec<ElementSource>,
 }
@@ -75,18 +75,18 @@ type LoopColumn = Box<LaneValues>;
 #[derive(Debug, Default)]
 struct Frame {
     columns: Vec<LoopColumn>,
-    /// The caller's row in each occupied lane.
+    /// For each occupied lane, the index of its row in the caller's columns.
     rows: Vec<usize>,
     /// For each lane, nonzero if it has failed in this step.
     failed: Vec<u64>,
-    /// The final value of each state variable, by the caller's row.
+    /// The final value of each state variable, indexed by variable and then by the caller's row.
     finals: Vec<Vec<u64>>,
 }
 
 /// The operands and results of a call.
 pub(super) struct CallRows<'a> {
     pub(super) arguments: &'a [Lanes<'a>],
-    /// The flag of the rows that make the call.
+    /// For each row, nonzero if the row takes the branch that contains the call.
     pub(super) taken: Lanes<'a>,
     pub(super) out: &'a mut [u64],
     /// For each row, nonzero if it has failed. The call skips such rows, and marks those in which it fails.
@@ -110,7 +110,7 @@ impl LoopProgram {
         Some(Self { loops, elements: formula.elements().to_vec() })
     }
 
-    /// Makes a call, which may be a loop or an index. Returns whether a row failed.
+    /// Runs `function`, which may also be a loop or an element access. Returns whether a row failed.
     pub(super) fn call(
         &self,
         function: ExpensiveFunction,
@@ -155,7 +155,7 @@ impl LoopProgram {
         any
     }
 
-    /// Runs the rows of `frame` to their end. Returns whether one failed.
+    /// Runs the loop until every row in `frame` has finished. Returns whether any row failed.
     fn run_chunk(
         &self,
         index: usize,
@@ -223,7 +223,7 @@ impl LoopProgram {
 }
 
 impl Frame {
-    /// Gives a lane to each row that makes the call, in the chunk that begins at row `first`.
+    /// Assigns a lane to each row that enters the loop, and loads its arguments. The chunk starts at row `first`.
     fn load(&mut self, call: &CallRows<'_>, first: usize) {
         let rows = first..call.out.len().min(first + CHUNK_ROWS);
         self.rows.clear();
@@ -247,8 +247,8 @@ impl Frame {
         }
     }
 
-    /// Replaces the state by the next one. The last column then has the flag of the lanes that go on, if the loop can
-    /// end early. Returns whether a lane failed.
+    /// Advances the state variables to their next values. If the loop can end early, the last column is then nonzero
+    /// for the lanes that continue. Returns whether a lane failed.
     fn advance(&mut self, own: &TypedLoop, step: u64) -> bool {
         let (before, results) = self.columns.split_at_mut(own.results.start);
         match (own.kind, &mut before[STEP_COLUMNS..][..own.states]) {
@@ -262,16 +262,16 @@ impl Frame {
         }
     }
 
-    /// Frees the lanes that have ended or failed in this step, and reports them to the caller.
+    /// Frees the lanes that ended or failed in this step, and stores their rows' results and failure marks.
     fn release_lanes(&mut self, own: &TypedLoop, step: u64, has_failed: bool, call: &mut CallRows<'_>) {
         let has_flag = own.results.len() != own.states;
         if !(has_flag || has_failed) {
             return;
         }
-        // `for` ends with the state from before the step, which `advance` has moved to the results.
+        // A `for` loop's final state is the one before this step, which `advance` has swapped into the result columns.
         let finals = if own.kind == LoopKind::Solve { STEP_COLUMNS } else { own.results.start };
         let (flag, mut end) = (own.results.end - 1, self.rows.len());
-        // Going backwards, a freed lane only receives a lane that is known to go on.
+        // Scan backwards, so that `swap_remove` always fills a freed lane with a row that is still running.
         loop {
             let flags = &self.columns[flag].0[..end];
             let (first, mut ended) = if has_failed {
@@ -300,7 +300,7 @@ impl Frame {
     }
 }
 
-/// Finds the last group of flags that has a zero. Returns its first lane and a bit for each zero, or no bits.
+/// Returns the first lane of the last group that has a zero flag, and a bit mask of its zeros; `(0, 0)` if none has.
 #[multiversion(targets("x86_64+avx2"))]
 fn last_zeros(flags: &[u64]) -> (usize, u64) {
     let zeros = |group: &[u64]| group.iter().rev().fold(0, |bits, flag| bits << 1 | (flag ^ 1));
@@ -309,7 +309,7 @@ fn last_zeros(flags: &[u64]) -> (usize, u64) {
         return (flags.len() - rest.len(), zeros(rest));
     }
     for (index, group) in groups.iter().enumerate().rev() {
-        // Unlike a test of one bit, this comparison needs no shuffles.
+        // Compare whole words, because testing a single bit would compile to vector shuffles.
         if group.iter().fold(0, |any, flag| any | (flag ^ 1)) != 0 {
             return (index * GROUP_LANES, zeros(group));
         }
@@ -317,8 +317,8 @@ fn last_zeros(flags: &[u64]) -> (usize, u64) {
     (0, 0)
 }
 
-/// Takes a step of each lane's [`RootSearch`], and replaces the function's value by the flag of the lanes that go on.
-/// Returns whether a lane failed.
+/// Advances each lane's [`RootSearch`] by one step. `values` holds the function's values on entry, and on return is
+/// nonzero for the lanes that continue. Returns whether a lane failed.
 #[multiversion(targets("x86_64+avx2"))]
 #[allow(clippy::too_many_arguments, reason = "the loop vectorises only if each column is a parameter")]
 fn advance_searches(
@@ -361,7 +361,7 @@ impl StageProgram {
         })
     }
 
-    /// Computes as many lanes as `marks` has, and marks those that fail. Returns whether there are any.
+    /// Computes the first `marks.len()` lanes, and marks each lane that fails. Returns whether any lane failed.
     #[cfg_attr(not(feature = "jit"), expect(unused_variables, reason = "only the JIT needs the formula"))]
     fn run(
         &self,
@@ -374,7 +374,7 @@ impl StageProgram {
         let (lanes, inputs) = (marks.len(), Vec::from_iter(self.inputs.iter().map(|column| &read[*column].0[..])));
         #[cfg(feature = "jit")]
         if let Some(compiled) = self.compiled(formula, buffers.choice, lanes) {
-            // Free lanes hold stale values, which must not be taken for failures.
+            // Pad the lane count only if the stage cannot fail, because stale values in free lanes could fail it.
             let padded = if self.can_fail { lanes } else { lanes.next_multiple_of(GROUP_LANES) };
             if !compiled.run(&mut buffers.scratch, &inputs, &mut first_lanes(written, padded)) {
                 return false;

@@ -38,8 +38,8 @@ pub(super) fn write(others: &[u64], scale: Option<u8>, ints: &[u64], are_ints: &
     *column = Column::Mixed(values);
 }
 
-/// Like [`write`], but gives the ints the other type, if that changes neither the value nor the type of the column's sum:
-/// all ints are zero, and a valid row is no int. Otherwise returns false.
+/// Like [`write`], but converts the ints to the type of `others`. Returns false unless all ints are zero and some valid
+/// row is not an int, because the conversion could otherwise change the value or type of the column's sum.
 #[multiversion(targets("x86_64+avx2"))]
 pub(super) fn write_for_sum(
     [others, ints, are_ints]: [&[u64]; 3],
@@ -58,7 +58,7 @@ pub(super) fn write_for_sum(
     true
 }
 
-/// Replaces a value that owns no heap memory. Dropping it would cost a function call.
+/// Overwrites `slot` without dropping its old value, which saves a function call. That value must own no heap memory.
 #[inline(always)]
 fn overwrite(slot: &mut Scalar, value: Scalar) {
     std::mem::forget(std::mem::replace(slot, value));

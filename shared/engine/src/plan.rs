@@ -410,7 +410,7 @@ impl Plan {
         self.nulls.as_ref()
     }
 
-    /// Creates a tree evaluator of single rows, for one executor.
+    /// Creates a tree-walking evaluator, which evaluates one row at a time, for one executor.
     pub fn evaluator(&self) -> Evaluator {
         Evaluator::new(&self.formula, &self.variables, &self.bindings, &self.limits).with_types(&self.types)
     }

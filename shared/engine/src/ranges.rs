@@ -10,8 +10,8 @@ type Range = (i64, i64);
 
 const ANY: Range = (i64::MIN, i64::MAX);
 
-/// Returns whether no row can fail if its int inputs are within `bounds`. `bounds` has one range per input; those of
-/// other types are ignored.
+/// Returns whether no row can fail if its int inputs are within `bounds`. `bounds` has one range per input; the ranges
+/// of non-int inputs are ignored.
 pub(super) fn cannot_fail(formula: &TypedFormula, bounds: &[Range], ranges: &mut Vec<Range>) -> bool {
     ranges.clear();
     for instruction in formula.instructions() {

@@ -70,8 +70,8 @@ impl Plan {
         }
     }
 
-    /// Plans [`quipu_ir::TypedFormula::masked`] for [`Engine::evaluate_masked_slices`]. Returns `None` unless the
-    /// formula is vectorised and has only values of 64 bits.
+    /// Builds a plan of [`quipu_ir::TypedFormula::masked`] for [`Engine::evaluate_masked_slices`]. Returns `None`
+    /// unless the formula is vectorised and uses only 64-bit values.
     #[doc(hidden)]
     pub fn masked(&self, columns: &[(RegisterType, bool)], wants_mask: bool) -> Option<Self> {
         let typed =
@@ -92,8 +92,8 @@ impl Engine {
         self.evaluate_masked_slices(columns, first_row, out, &mut [])
     }
 
-    /// Like [`Self::evaluate_slices`]. If the plan is [masked](Plan::masked) and has a second result, `mask` takes it,
-    /// with one byte per row. Otherwise `mask` must be empty.
+    /// Like [`Self::evaluate_slices`]. If the plan is [masked](Plan::masked) and has a second result, that result is
+    /// written to `mask`, one byte per row. Otherwise `mask` must be empty.
     #[doc(hidden)]
     pub fn evaluate_masked_slices(
         &mut self,
@@ -174,9 +174,9 @@ fn narrow(bits: &[u64], booleans: &mut [u8]) {
 /// all those conversions are exact.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 fn merge_ints(ints: &[i64], are_ints: &[u64], floats: &mut [u64]) -> bool {
-    /// The sum of this float's bits and a small int is the bits of the sum of the two numbers.
+    /// Adding a small int to this float's bit pattern adds the same amount to its value.
     const MAGIC: f64 = (3_u64 << 51) as f64;
-    // AVX2 has no conversion of 64-bit ints, so convert those of less than 2^51 in magnitude by addition.
+    // AVX2 cannot convert 64-bit ints to floats, so use `MAGIC`, which works for magnitudes below 2^51.
     let mut union = 0;
     for ((float, int), is_int) in floats.iter_mut().zip(ints).zip(are_ints) {
         let mask = u64::from(*is_int != 0).wrapping_neg();

@@ -47,7 +47,7 @@ fn block(rows: usize, small: bool) -> Block {
         };
         (0..rows).map(value).collect()
     };
-    // Decimals with few and with the most digits. Without `places`, the scale varies by row.
+    // Generates decimals of up to the maximum precision. If `places` is `None`, the scale varies by row.
     let decimals = |step: usize, places: Option<u8>| {
         let value = |i: usize| {
             let units = match i * step % 11 {

@@ -402,7 +402,7 @@ impl WideProgram {
     }
 }
 
-/// Marks rows as failed. Returns whether there are any.
+/// Marks the `failed` rows, if `checks` records marks. Returns whether any row failed.
 fn mark(failed: &[usize], checks: RowChecks<'_>) -> bool {
     if let RowChecks::Mark(marks) = checks {
         failed.iter().for_each(|row| marks[*row] = 1);

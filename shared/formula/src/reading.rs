@@ -1,4 +1,4 @@
-//! Reads the text of a formula in any spelling, with the functions and variables that its context has.
+//! Parses a formula in any supported syntax, using the functions and variables that are in scope.
 
 use super::check::Symbols;
 use super::error::{ErrorCode, FormulaError, echo};

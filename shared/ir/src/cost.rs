@@ -51,7 +51,7 @@ impl TypedFormula {
     }
 }
 
-/// Returns the nanoseconds of an operation. `loops` has those of each loop.
+/// Returns the estimated nanoseconds of an operation. `loops` holds the estimate for each loop.
 fn cost_with_loops(operation: Operation, loops: &[f64]) -> f64 {
     match operation {
         Operation::Binary(BinaryOperation::Call(ExpensiveFunction::Loop(index)), ..) => loops[usize::from(index)],

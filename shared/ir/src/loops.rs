@@ -159,8 +159,8 @@ impl LoopBody<'_> {
         ))
     }
 
-    /// Groups registers by the longest chain of calls that they wait for. The last group has no calls. Also returns the
-    /// registers that a call or a later group reads.
+    /// Groups registers into levels by the length of the longest chain of calls that they depend on. The last level has
+    /// no calls. Also returns the registers that are results, or are read by a call or a later level.
     fn levels(&self, computed: impl Iterator<Item = Register>) -> (Vec<Vec<Register>>, BTreeSet<Register>) {
         let (mut levels, mut ready) = (vec![Vec::new()], BTreeMap::new());
         let mut exported = BTreeSet::from_iter(self.results.iter().copied());

@@ -290,7 +290,7 @@ pub fn shortest(x: f64) -> Option<(i64, i32)> {
 /// than 38 digits. Also returns `None` if the float prints with more than 15 digits and is not an exact integer,
 /// because its rounding error would be mistaken for significant digits.
 pub fn from_float(x: f64) -> Option<Decimal> {
-    // Most amounts have up to four places, and need no printing: at most one number of 15 digits rounds to `x`.
+    // Fast path for up to four places, without formatting: at most one 15-digit number rounds to `x`.
     let (mut units, mut scale) = ((x * 1e4 + 0.5_f64.copysign(x)) as i64, 4);
     if x.abs() < 1e11 && units as f64 / 1e4 == x {
         while scale > 0 && units % 10 == 0 {

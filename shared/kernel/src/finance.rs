@@ -22,7 +22,7 @@ pub struct Annuity {
 }
 
 impl Annuity {
-    /// Returns what 1 grows to in `periods`, and what a payment of 1 in each of them grows to.
+    /// Returns the compound growth factor over `periods`, and the future value of a payment of 1 per period.
     fn factors(self, periods: f64) -> (f64, f64) {
         if self.rate == 0.0 {
             return (1.0, periods);

@@ -7,7 +7,7 @@ use crate::math::FLOAT_POWERS_OF_TEN;
 
 /// 2^52. Every float of at least this magnitude is an integer.
 const INTEGERS: f64 = 4_503_599_627_370_496.0;
-/// A quotient with more whole digits has too few others to distinguish a fraction from a rounding error.
+/// With more integer digits, a quotient has too few fractional digits to tell a fraction from a rounding error.
 const WHOLE_DIGITS_MAX: usize = 13;
 /// Half a unit of the 15th digit, relative to the next power of ten.
 const TOLERANCE: f64 = 5e-16;

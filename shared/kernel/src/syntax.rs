@@ -100,8 +100,8 @@ pub fn split_with_blanks(text: &str) -> Result<Vec<&str>, CommaListError> {
     let (mut parts, mut start, mut open) = (Vec::new(), 0, 0_usize);
     let (mut is_quoted, mut is_escaped) = (false, false);
     let (mut name_end, mut brackets) = (0, 0_usize);
-    // Single quotes and brackets are also letters of names. They enclose text only if they are closed, and quotes only
-    // at the edges of words.
+    // Single quotes and brackets may also be part of a name, so they count as delimiters only if they are closed.
+    // Quotes must also open and close at word boundaries.
     let last_bracket = text.rfind([']', '}']).unwrap_or(0);
     let mut may_close = true;
     for (at, letter) in text.char_indices() {

@@ -27,7 +27,7 @@ const TYPES: [ColumnType; 6] = [
 /// The maximum number of type combinations to compile. It bounds the time that a job takes to be refused if no types
 /// fit.
 const ATTEMPTS_MAX: usize = 2_500;
-/// The same for a workbook, whose check compiles all of its passes.
+/// The maximum number of attempts for a workbook, where each attempt compiles all passes.
 const WORKBOOK_ATTEMPTS_MAX: usize = 50;
 /// Once a compile error has recurred this many times, the search also changes the types of columns that the error does
 /// not mention. The value is the number of pairs of types.
@@ -117,8 +117,8 @@ fn is_looked_up(name: &str, join: &LookupJoin, column: &TableColumn, is_word: &d
         || keys.any(|key| key.eq_ignore_ascii_case(&column.name) || *key == column.variable)
 }
 
-/// Gives the `empty` columns of a workbook's tables the types that its formulas need. Changes nothing if the workbook is
-/// valid as it is, or with no types.
+/// Gives the `empty` columns of a workbook's tables the types that its formulas need. Changes nothing if the workbook
+/// is valid as it is, or if no choice of types makes it valid.
 pub fn fit_empty_workbook_columns(
     book: &Workbook,
     schemas: &mut BookSchemas,

@@ -48,7 +48,7 @@ impl ErrorBar {
         if p == 0.0 { bar } else { Self { stderr: (p * (1.0 - p) / trials).sqrt(), ..bar } }
     }
 
-    /// Returns an interval with the standard error that a normal estimate with that interval has.
+    /// Creates an error bar from an interval, and derives the standard error by assuming a normal distribution.
     pub fn from_interval(low: f64, high: f64) -> Self {
         Self { stderr: (high - low) / (2.0 * Z), low, high }
     }

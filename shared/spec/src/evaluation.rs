@@ -15,8 +15,8 @@ pub struct FormulaLimits {
     pub tokens_max: usize,
     /// Nesting depth of parentheses. The parser's own stack grows with them.
     pub nesting_max: usize,
-    /// Consecutive unary operators and juxtaposed functions, and assignments in one expression. Parsing time is
-    /// quadratic in the length of such a run.
+    /// The maximum number of consecutive unary operators or calls without parentheses. It also limits the number of
+    /// assignments in one expression. Parsing time is quadratic in both counts.
     pub run_max: usize,
     /// Nodes of the parsed tree. Evaluation visits each once per row.
     pub nodes_max: usize,

@@ -20,7 +20,7 @@ impl From<Range<usize>> for Field {
 }
 
 impl Field {
-    /// Stands for a cell whose text is no range of the file, such as one with escapes. It is not empty.
+    /// A sentinel for a cell whose text is not a range of the file, such as one with escapes. It counts as non-empty.
     pub const NOT_PLAIN: Self = Self { start: usize::MAX, end: 0 };
 
     /// Whether the field has no bytes.

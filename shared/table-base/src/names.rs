@@ -85,7 +85,7 @@ pub fn words(text: &str) -> impl Iterator<Item = &str> {
     let spreadsheet = text.trim_start().strip_prefix('=').unwrap_or_default();
     let bracketed =
         spreadsheet.split('[').skip(1).filter_map(|own| Some(own.split_once(']')?.0.trim_start_matches('@')));
-    // A zone such as "+05:30" counts as a word, as those with a name do.
+    // An offset such as "+05:30" counts as a word, like the name of a time zone.
     let offsets = text.split(['"', '\'']).filter(|own| parse_offset(own.as_bytes()).is_some());
     let quoted = text.split('`').skip(1).step_by(2).chain(bracketed).chain(offsets);
     plain.chain(parts.chain(receivers).filter(|word| is_identifier(word))).chain(quoted)

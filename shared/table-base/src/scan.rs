@@ -140,7 +140,7 @@ pub struct RecordCount {
     pub line_feeds: u64,
     /// The offset of the last line that begins in them and is not empty.
     pub last_line: Option<usize>,
-    /// The state after them.
+    /// The scanner's state after the consumed bytes.
     pub state: (ScanState, LinePosition),
 }
 

@@ -186,7 +186,7 @@ pub struct BookError {
     /// Stable error code.
     #[schema(value_type = String)]
     pub code: CodeText,
-    /// The code that the same mistake has in a query. It equals `code` unless that is broader.
+    /// The error code that a query would report for the same mistake. It is either equal to `code` or more specific.
     #[schema(value_type = String)]
     pub query_code: CodeText,
     /// Human-readable message.

@@ -1,4 +1,4 @@
-//! The model: what programs see, what is durable, and what happens to the difference when the power is cut.
+//! A model of a file system that loses its unsynced changes when the power is cut.
 //!
 //! Every file and directory exists twice: visible and durable. A change is applied to the visible state and recorded,
 //! and a sync copies the recorded changes to the durable state. A power cut discards the visible state and restarts
@@ -34,7 +34,7 @@ pub enum FsError {
     Unknown,
 }
 
-/// When changes of directories become durable.
+/// The rule for when directory changes become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     /// Changes become durable only with a sync of the directory itself, which is all that POSIX promises.
@@ -46,7 +46,7 @@ pub enum Order {
 /// How a disk treats changes and power cuts.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
-    /// When changes of directories become durable.
+    /// The rule for when directory changes become durable.
     pub order: Order,
     /// Whether a random part of the unsynced changes survives a cut, as on a disk that had begun to write them.
     pub torn: bool,
@@ -94,11 +94,11 @@ struct Change {
     dir: Inode,
     name: OsString,
     to: Option<Inode>,
-    /// The number of the request. Within a directory, the changes of one request become durable together.
+    /// The sequence number of the request that made this change. A request is atomic within one directory.
     request: u64,
 }
 
-/// Counts of requests and of losses.
+/// Counters of requests, power cuts and lost changes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     /// Requests that change or sync something.
@@ -126,7 +126,7 @@ pub struct Disk {
     powered: bool,
     /// Number of changes until the power is cut, if armed.
     countdown: Option<u64>,
-    /// Counts of requests and of losses.
+    /// Counters of requests, power cuts and lost changes.
     pub counts: Counts,
 }
 
@@ -325,7 +325,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Renames an entry. Replaces an existing target, or fails if `keep` is set.
+    /// Renames an entry. If the target exists, it is replaced, unless `keep` is set, in which case the rename fails.
     pub fn rename(
         &mut self,
         (dir, name): (Inode, &OsStr),
@@ -352,7 +352,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Counts an open handle, which keeps the node alive after its last name is removed.
+    /// Increments the node's count of open handles. An open node stays alive after its last name is removed.
     pub fn opened(&mut self, inode: Inode) -> Result<(), FsError> {
         self.node(inode)?;
         if let Some(node) = self.seen.get_mut(&inode) {
@@ -392,7 +392,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the directory changes that `which` selects durable, in order.
+    /// Makes each unsynced directory change durable if it matches the predicate `which`, preserving their order.
     fn commit(&mut self, which: impl Fn(&Change) -> bool) {
         let changes;
         (changes, self.unsynced) = std::mem::take(&mut self.unsynced).into_iter().partition(which);
@@ -410,7 +410,7 @@ impl Disk {
         }
     }
 
-    /// Arms a power cut, which strikes after `changes` more requests that change or sync something.
+    /// Schedules a power cut after `changes` more requests that change or sync something.
     pub fn arm(&mut self, changes: u64) {
         self.countdown = Some(changes);
     }

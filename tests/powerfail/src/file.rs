@@ -1,4 +1,4 @@
-//! The contents of one file, as pages of 4 KiB that the visible and the durable state share until one changes.
+//! The contents of one file, as 4 KiB pages that the visible and the durable state share copy-on-write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -92,7 +92,7 @@ impl Contents {
         self.size = self.size.min(size);
     }
 
-    /// Makes these durable contents the same as `seen`.
+    /// Updates `self`, the durable contents, to match the visible contents `seen`.
     pub fn sync(&mut self, seen: &Self, dirt: &mut DirtyPages) {
         self.sync_cut(dirt);
         self.take(seen, &dirt.pages);
@@ -107,7 +107,7 @@ impl Contents {
         }
     }
 
-    /// Keeps the `pages` that the disk happened to write before the power cut. The file's size follows its data.
+    /// Makes `pages` durable, as if the disk wrote them just before the power cut. Extends the file to include them.
     pub fn survive(&mut self, seen: &Self, pages: &BTreeSet<u64>) {
         self.take(seen, pages);
         if let Some(last) = pages.last() {

@@ -1,4 +1,4 @@
-//! The file system as FUSE shows it to programs. Nothing is cached in the kernel, so that a power cut is seen at once;
+//! Exposes the disk model as a FUSE file system. Nothing is cached in the kernel, so that a power cut is seen at once;
 //! shared writable memory maps, which need the kernel's cache, are refused (`ENODEV`).
 
 use crate::disk::{Attributes, Body, Disk, FsError, Inode, Node};
@@ -15,11 +15,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// The kernel's cache time, which is zero so that it asks every time.
+/// How long the kernel may cache entries and attributes. It is zero, so that a power cut is visible immediately.
 const TTL: Duration = Duration::ZERO;
 const GENERATION: Generation = Generation(0);
 const HANDLE: FileHandle = FileHandle(0);
-/// The capacity that `statfs` reports. The real limit is memory.
+/// The capacity in pages that `statfs` reports. It is not enforced: only available memory limits the file system.
 const FREE_PAGES: u64 = 1 << 24;
 
 /// A FUSE file system backed by a [`Disk`].
@@ -337,7 +337,7 @@ impl Filesystem for Mounted {
         _mode: i32,
         reply: ReplyEmpty,
     ) {
-        // Callers fall back to writing.
+        // Preallocation is not modelled. On this error, callers fall back to ordinary writes.
         reply.error(Errno::EOPNOTSUPP);
     }
 }

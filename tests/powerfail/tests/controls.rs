@@ -1,5 +1,6 @@
-//! Controls on a real mount: a writer that syncs keeps what was acknowledged, and one that does not loses data. They
-//! need root and /dev/fuse, and the SQLite tests need python3. Without those, they report that they were skipped.
+//! Checks the simulator on a real mount: a writer that syncs must keep its acknowledged data, and a writer that does
+//! not sync must lose data. The tests need root and /dev/fuse, and the SQLite tests need python3. Without those, they
+//! report that they were skipped.
 
 #![allow(clippy::print_stderr, reason = "tests say what they measured or skipped")]
 
@@ -110,7 +111,7 @@ fn syncing_writer_keeps_acknowledged_records() {
         for cut_at in [0, 1, 2, 999, 1000] {
             let (acknowledged, found) = records(&mut mount, true, cut_at);
             assert_eq!(acknowledged as u64, cut_at / 2);
-            // What was written but not acknowledged may have survived.
+            // One more record may survive, if it was written but the power cut interrupted its sync.
             assert!((acknowledged..=acknowledged + 1).contains(&found), "{options:?}: {acknowledged}, {found}");
         }
     }

@@ -14,7 +14,7 @@ type WholeScan = Arc<OnceLock<Option<Arc<HeldValues>>>>;
 /// if a stage runs again.
 pub(crate) struct HeldWindows {
     pub budget: Arc<ByteBudget>,
-    /// The arguments of each shard, by the run that stands for them.
+    /// Each shard's window arguments, keyed by the placeholder run that is reported to the master.
     pub arguments: Mutex<BTreeMap<StageRun, Arc<HeldArguments>>>,
     /// The values of each partition.
     pub values: Mutex<BTreeMap<u64, Arc<HeldValues>>>,

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 /// In-memory runs may use `worker.memory_bytes_max / MEMORY_PART` bytes, in addition to `worker.memory_bytes_max`.
 const MEMORY_PART: u64 = 8;
-/// Unless its memory is configured, an embedded worker may hold columns in this part of the machine's memory.
+/// Unless its memory is configured, an embedded worker may hold columns in `1 / MACHINE_PART` of the machine's memory.
 const MACHINE_PART: u64 = 4;
 /// Spilling leaves this many bytes of the disk free, or a tenth of the disk if that is less.
 const DISK_RESERVE_BYTES: u64 = 1 << 30;

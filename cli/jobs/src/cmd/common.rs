@@ -1,5 +1,5 @@
-//! A fast path that parses the commands that start jobs alone, because building clap's definitions of all commands
-//! takes milliseconds.
+//! A fast parser that knows only the commands that start jobs. Building clap's definitions of all commands would take
+//! milliseconds.
 
 use super::eval::EvalArgs;
 use super::map::MapArgs;

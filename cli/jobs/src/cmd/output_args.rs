@@ -69,9 +69,9 @@ struct DatasetFlags {
 
     /// Have the workers write the files, merge groups and sort rows, without the master
     ///
-    /// The output must be below a directory in cluster.output_paths or a prefix in cluster.output_urls. Then
-    /// --file-rows counts input rows [default: as many as are expected to take 16 MiB].
-    /// With --by, it is the approximate number of groups, and with --sort of rows.
+    /// The output must be below a directory in cluster.output_paths or a prefix in cluster.output_urls. With --direct,
+    /// --file-rows counts input rows [default: as many as are expected to take 16 MiB]. It is the approximate number of
+    /// groups per file with --by, and the approximate number of rows per file with --sort.
     #[arg(long)]
     direct: bool,
 

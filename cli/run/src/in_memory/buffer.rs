@@ -12,14 +12,14 @@ const RECYCLED_BYTES_MIN: usize = 64 << 10;
 /// The most memory that a process keeps for later results.
 const SPARE_BYTES_MAX: usize = 128 << 20;
 
-/// Has the alignment of every Arrow type.
+/// The unit of allocation, which is aligned for every Arrow type.
 type Unit = u128;
 
 /// No thread waits for this lock, so a forked process cannot hang on it when it frees an inherited result.
 static SPARE: Mutex<SpareBuffers> = Mutex::new(SpareBuffers { buffers: VecDeque::new(), bytes: 0 });
 
 struct SpareBuffers {
-    /// The oldest is first.
+    /// The unused buffers, oldest first.
     buffers: VecDeque<Vec<Unit>>,
     bytes: usize,
 }

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 const PLANS_MAX: usize = 32;
-/// These bound the memory of a kept plan.
+/// Limits on the key size and the column count, which bound the memory of a cached plan.
 const KEY_BYTES_MAX: usize = 16 << 10;
 const COLUMNS_MAX: usize = 256;
 
@@ -79,7 +79,7 @@ pub(super) struct NotedProgram {
 /// Everything that a plan without totals depends on.
 pub(super) struct PlanKey {
     query: Query,
-    /// Distinguishes what `==` does not, such as 0.0 and -0.0.
+    /// The serialised query. It distinguishes values that `==` treats as equal, such as 0.0 and -0.0.
     text: Vec<u8>,
     types: SchemaRef,
     config: Arc<KnownConfig>,
@@ -128,7 +128,7 @@ impl PlanKey {
     }
 }
 
-/// The planner warns if such a column has digits below a microsecond.
+/// Returns whether a type has nanoseconds. The planner reads such columns, to warn about digits below a microsecond.
 fn has_nanoseconds(ty: &DataType) -> bool {
     match ty {
         DataType::Dictionary(_, values) => has_nanoseconds(values),

@@ -14,9 +14,9 @@ use std::sync::Arc;
 pub(super) struct RowCollector {
     fields: Fields,
     rows: Range<usize>,
-    /// A multiple of 64, unless there is only one shard.
+    /// The rows per shard: a multiple of 64, unless there is only one shard.
     shard_rows: usize,
-    /// For each column of numbers, a value for every input row. Each shard fills its part from the start.
+    /// For each numeric column, a buffer with a slot per input row. Each shard fills its own range from the start.
     buffers: Vec<Option<ResultBuffer>>,
     mask: Option<Vec<u64>>,
     /// The blocks of each shard.
@@ -29,7 +29,7 @@ struct CollectedBlock {
 }
 
 pub(super) enum CollectedColumn {
-    /// The nulls of values that are in the column's buffer.
+    /// The values are already in the column's buffer. Only their null mask is kept here.
     Written(Option<NullBuffer>),
     Array(ArrayRef),
 }
@@ -136,7 +136,7 @@ impl ShardCollector<'_> {
         self.push(rows, columns);
     }
 
-    /// Appends the `kept` rows of the block that begins at `first_row`. The numbers of all its rows are in the spaces.
+    /// Appends the `kept` rows of the block that begins at `first_row`. Its numeric values must already be in `spaces`.
     pub(super) fn push_block(&mut self, first_row: u64, kept: &BooleanBuffer, mut columns: Vec<CollectedColumn>) {
         if let Some(mask) = &mut self.mask {
             let words = &mut mask[(first_row - self.first_row) as usize / 64..][..kept.len().div_ceil(64)];

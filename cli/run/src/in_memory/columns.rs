@@ -7,11 +7,11 @@ use quipu_spec::query::Query;
 /// What a query needs of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ColumnNeed {
-    /// Only that the table has a column of this name.
+    /// The query needs only to know that the column exists.
     Name,
-    /// The values, if the compiler confirms that a formula reads the column.
+    /// The query needs the values if compilation confirms that a formula reads the column.
     Formula,
-    /// The values, which are sorted, compared or converted outside formulas.
+    /// The query needs the values, because it sorts, compares or converts them outside formulas.
     Values,
 }
 
@@ -56,7 +56,7 @@ pub fn column_needs(query: &Query, headers: &[&str]) -> Vec<(usize, ColumnNeed)>
             *need = need_of(fold(variable, &mut folded)).max(*need);
             is_numbered |= folded != fold(header, &mut other);
         }
-        // A variable such as `a_2` or `column_3` depends on the other columns.
+        // A generated variable name such as `a_2` or `column_3` depends on the other columns' names.
         if is_numbered {
             needs.iter_mut().for_each(|need| *need = need.or(Some(ColumnNeed::Name)));
         }
@@ -64,7 +64,7 @@ pub fn column_needs(query: &Query, headers: &[&str]) -> Vec<(usize, ColumnNeed)>
     needs.into_iter().enumerate().filter_map(|(index, need)| Some((index, need?))).collect()
 }
 
-/// Returns the characters of `text` without their letter case.
+/// Returns the characters of `text` in lower case, with the Greek final sigma replaced by an ordinary sigma.
 fn caseless(text: &str) -> impl Iterator<Item = char> {
     text.chars().flat_map(char::to_lowercase).map(|c| if c == 'ς' { 'σ' } else { c })
 }
@@ -79,7 +79,7 @@ fn fold<'a>(name: &str, buffer: &'a mut String) -> &'a str {
 /// Texts that may contain the names of columns.
 #[derive(Default)]
 struct Mentions {
-    /// The folded texts, each followed by a space.
+    /// The texts as normalised by [`fold`], each followed by a space.
     folded: String,
     /// The ascending offsets in `folded` at which a word begins or ends.
     boundaries: Vec<usize>,

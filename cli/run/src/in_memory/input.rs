@@ -114,7 +114,7 @@ impl MemoryInput {
         let is_listed = |name: &String| program.spec().lookups.contains_key(name);
         let mut all = self.lookups.clone();
         all.retain(|name, _| is_listed(name));
-        // The arguments of a pass list the scans that they read. A job reads all of its own.
+        // The argument program of a window pass reads only the scans that it lists. A job reads all scans.
         for (scan, values) in
             scans.iter().filter(|(scan, _)| !program.window_passes().is_empty() || is_listed(&scan.name))
         {

@@ -111,7 +111,7 @@ struct PlainRun<'a> {
 }
 
 impl PlainRun<'_> {
-    /// Gives warnings. Returns `None` if they are errors.
+    /// Reports warnings. Returns `None` if strict mode turns them into errors.
     fn warn(&self, warnings: &[String]) -> Option<()> {
         warnings.iter().for_each(|warning| self.ui.warn(warning));
         self.ui.check_strict().ok()
@@ -184,7 +184,7 @@ impl PlainRun<'_> {
     /// Runs all passes of a job with reductions, and returns its result.
     fn reduce(&self, spec: &JobSpec, compiled: &mut Option<NotedProgram>) -> Option<(Vec<u8>, FailedRows)> {
         self.admit(spec, compiled)?;
-        // The program of a later pass depends on the rows, so it leaves `compiled`.
+        // A later pass's program depends on the data, so it is moved out of `compiled` and not cached.
         let mut later: Option<JobProgram> = None;
         loop {
             let program = later.as_ref().or(compiled.as_ref().map(|own| &own.program))?;

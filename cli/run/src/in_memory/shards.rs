@@ -26,10 +26,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const SHARD_NS_MIN: f64 = 150_000.0;
 /// The estimated cost of a row apart from its formulas.
 const ROW_NS: f64 = 3.0;
-/// Several shards for each thread even out their ends.
+/// The number of shards per thread. With several, the threads finish at about the same time.
 const THREAD_SHARDS: u64 = 8;
 const SHARD_ROWS_MAX: u64 = 256 * BLOCK_ROWS;
-/// The most rows of a shard whose window arguments should stay in the processor's cache, or that may exceed a limit.
+/// The maximum rows of a shard if its window arguments should fit in the CPU cache, or if the job has a row limit.
 const SHORT_SHARD_ROWS: u64 = 8 * BLOCK_ROWS;
 
 /// Runs a task on this thread, and on up to the given number of others. Returns when no thread runs it any more.

@@ -25,7 +25,7 @@ use quipu_spec::job::{ColumnType, TableColumn};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The rows that are evaluated together. A few columns of them fit in the L2 cache.
+/// The number of rows that are evaluated together. A few columns of this length fit in the L2 cache.
 const CHUNK_ROWS: u64 = 2 * BLOCK_ROWS;
 
 /// What one shard keeps for one step.
@@ -42,7 +42,7 @@ struct StepState {
     needs_nulls: bool,
     /// The current rows of a column or a window function.
     array: Option<ArrayRef>,
-    /// Computed values that have no space in the result.
+    /// A buffer for computed values that are not part of the result.
     scratch: Vec<u64>,
     /// For a running sum of ints, its last value and the nulls of the current rows.
     sums: (Option<i64>, Option<NullBuffer>),
@@ -64,7 +64,7 @@ impl SliceRun<'_> {
         while !rows.is_empty() {
             let own = rows.start..rows.end.min(rows.start + chunk_rows);
             let mut booleans = self.evaluate(&own, &mut states, out)?;
-            // The search for NaN comes second, when the columns are in the cache.
+            // Search for NaN after the evaluation, which has loaded the columns into the CPU cache.
             let mut nulls = self.nulls(&states)?;
             self.input.control.check().ok()?;
             let kept = match self.plan.condition {

@@ -262,7 +262,7 @@ fn speculation_waits_for_a_straggler(ledger: &Ledger, effect: &Effect) -> bool {
     running.next().is_some_and(|seen| ledger.now >= seen.granted_at + ledger.config.straggler_min_ms)
 }
 
-/// A shard that died repeatedly runs alone on its worker, from its lease to its report.
+/// A quarantined shard runs alone on its worker, from its lease until its report.
 fn shard_in_quarantine_is_alone_on_its_worker(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::LeaseShard { worker, lease, .. } = effect else { return true };
     let Some(seen) = ledger.workers.get(worker) else { return true };

@@ -166,7 +166,8 @@ impl JobRecord {
 /// How much of a job was verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerifiedRecord {
-    /// Shards that ran twice with the same result: the largest count of any one verification.
+    /// The number of shards that ran twice with the same result. If the job was verified more than once, this is the
+    /// highest such count.
     pub shards: u64,
     /// How many of `shards` ran twice on the same worker.
     pub alone: u64,

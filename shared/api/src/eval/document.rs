@@ -32,7 +32,8 @@ pub(super) struct JsonObject<'j> {
     pub(super) tagged: Option<serde_json::Result<Scalar>>,
 }
 
-/// A parsed object of values. It records which of its parts could be parsed differently for other formulas or types.
+/// A parsed JSON object of variable values. It also records whether different formulas or declared types could change
+/// how it is parsed.
 #[derive(Default)]
 pub(super) struct JsonDocument<'j> {
     pub(super) members: Members<'j>,

@@ -267,7 +267,8 @@ impl Flattener<'_, '_> {
         if self.named.len() > VARIABLES_MAX { Err(EvalRequestError::TooManyNames) } else { Ok(()) }
     }
 
-    /// Returns a valid tagged value. An invalid one is an error if it is read, and otherwise an ordinary object.
+    /// Returns the tagged value if it is valid. If it is invalid, fails if a formula reads `name`, and otherwise
+    /// returns `None`, so that the value is treated as an ordinary object.
     fn tagged_value(
         &self,
         name: &str,

@@ -288,7 +288,7 @@ impl<'a> Finder<'a> {
                     argument.variables().iter().filter(varies).map(|name| (name.clone(), ColumnType::Float)).collect();
                 let is_local = argument.variables().iter().any(|name| formula.assigned().contains(name));
                 // The call is not a total if its one argument may be a tuple, because a built-in function treats a
-                // tuple as its argument list. Of a column, `any` and `all` are always totals.
+                // tuple as its argument list. Over a column, `any` and `all` are always totals.
                 let symbols = Symbols::new(&columns, &self.spec.bindings, &self.spec.symbols);
                 let may_be_tuple = function_named(&site.name).is_ok_and(|info| !matches!(info.name, "any" | "all"))
                     && argument.value_type(&symbols) == FormulaType::Any;

@@ -86,7 +86,7 @@ struct RowConversion {
 }
 
 impl RowConversion {
-    /// Returns `varying` with the positional parameters in place of the named ones, and the valid rows that have none.
+    /// Returns `varying` with the positional parameters in place of the named ones, and the rows that fail to convert.
     fn apply(&self, varying: &[Values], states: &[RowState]) -> (Vec<Values>, Vec<(usize, String)>) {
         let indexes = Vec::from_iter((0..self.constants.len()).filter(|index| self.constants[*index].is_none()));
         let mut given = Vec::from_iter(self.constants.iter().map(|value| value.clone().unwrap_or(Scalar::Empty)));

@@ -215,7 +215,7 @@ impl ErrorPlan {
                 let estimates = replicates.get(column).filter(is_complete);
                 let is_representable = |bar: &ErrorBar| !has_underflow(value, bar.stderr);
                 let replicated = || Some(ErrorBar::from_replicates(value, estimates?)).filter(is_representable);
-                // Replicates can all have the same number of successes, although that is not exact.
+                // The replicates may all have the same number of successes by chance, which is not a zero error.
                 let varies = estimates.is_some_and(|all| all.iter().any(|own| *own != all[0]));
                 match *estimator {
                     Estimator::Mean { count, stddev } => {

@@ -156,7 +156,8 @@ struct SensitivityShard<'a> {
 }
 
 impl SensitivityShard<'_> {
-    /// Adds the sums of the same rows of both samples. If a row fails, stops with its error in `self.formulas`.
+    /// Adds the Sobol sums of one block to `reducers`. `first` and `second` hold the same range of rows from the two
+    /// samples. If a row fails, returns early and leaves the error in `self.formulas`.
     fn add_block(
         &mut self,
         [first, second]: &mut [Block; 2],

@@ -11,12 +11,12 @@ use quipu_spec::job::ColumnType;
 use quipu_table::STRING_CELL_BYTES_MAX;
 use std::sync::Arc;
 
-/// More formulas are faster as the joined program of an ordinary shard.
+/// The maximum number of formulas. With more, an ordinary shard's fused program is faster.
 const FORMULAS_MAX: usize = 16;
 /// Formulas that cost more per row are faster in an ordinary shard, which skips the rows that the condition drops.
 const FILTERED_NS_MAX: f64 = 4.0;
 
-/// The steps that compute a job's output for rows of which none fails.
+/// The steps that compute a job's output, provided that no row fails.
 #[derive(Debug)]
 pub struct SlicePlan {
     /// Each step reads only earlier ones.

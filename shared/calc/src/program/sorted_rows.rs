@@ -32,7 +32,7 @@ pub(super) struct SortedRows<'a> {
     bytes_max: u64,
     pending: Block,
     pending_bytes: u64,
-    /// Whether `pending` begins with as many sorted rows as the limit allows. A later row must beat the last of them.
+    /// Whether `pending` starts with `limit` sorted rows. A later row is kept only if it sorts before the last of them.
     has_threshold: bool,
     written: u64,
     renderer: RowRenderer,

@@ -62,7 +62,7 @@ enum Supplier {
         parsed: Box<ParsedDraw>,
         compiled: OnceLock<Arc<DependentDraw>>,
     },
-    /// The row's number, counted from this one.
+    /// The row's number. The field is the number of the first row.
     RowNumber(i64),
     /// A total that is null.
     Null,

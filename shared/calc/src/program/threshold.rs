@@ -54,7 +54,7 @@ fn failed(error: ArrowError) -> StepError {
 }
 
 impl JobProgram {
-    /// Returns the limit for which each shard keeps a threshold, if it does.
+    /// Returns the client's row limit, if it is small enough for shards to keep a threshold.
     pub(super) fn threshold_rows(&self) -> Option<usize> {
         self.spec.client_limit.filter(|rows| (1..=THRESHOLD_ROWS_MAX).contains(rows)).map(|rows| rows as usize)
     }

@@ -71,7 +71,7 @@ pub(super) fn check_uncertainty(spec: &JobSpec, limits: &FormulaLimits) -> Resul
 fn problem_of(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
     let JobKind::Sample { rows, method, .. } = spec.kind else { return Some("applies only to a sample".into()) };
     let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|own| &own.reduction));
-    // Replicates change the rows of these methods, so such rows can be listed.
+    // With `latin` and `sobol`, replicates change the draws, so they are allowed without a reduction.
     let own = &spec.uncertainty;
     let lists_replicates = method != SampleMethod::Random && !own.errors && own.until.is_none();
     if !spec.reduces() && !lists_replicates {

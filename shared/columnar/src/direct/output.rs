@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// decoded by the Arrow reader, which does not copy strings.
 const ROW_TEXT_BYTES_MAX: i64 = 256;
 const CHUNK_TEXT_BYTES_MAX: i64 = 64 << 20;
-/// The strings of fewer rows are copied, which costs less than converting their whole dictionary.
+/// With fewer rows than this, copying the strings costs less than converting their whole dictionary.
 const SHARING_ROWS_MIN: usize = 256;
 
 /// A reader of a column's stored values. Its cells never cause a row error.

@@ -26,8 +26,8 @@ use sources::{ArraySource, ColumnSources};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A shorter slice of a dataset's file is decoded completely and closed at once. This bounds the files that stay open
-/// for one block.
+/// A file slice with fewer rows than this is decoded completely and closed at once. This bounds the files that stay
+/// open for one block.
 const DEFERRED_ROWS_MIN: u64 = 512;
 
 /// A block's column and its null flags.

@@ -75,7 +75,7 @@ impl RowCodec {
         self.cells.convert_columns(&columns).map_err(io::Error::other)
     }
 
-    /// Returns the keys of a batch with its written columns, all of them flat.
+    /// Returns a batch's encoded sort keys and its output columns. Columns that are not flat are packed as bytes.
     pub(super) fn flatten(&self, batch: &RecordBatch) -> io::Result<SortRows> {
         let array = |rows: Rows| {
             let mut list = KeyList::default();
@@ -95,7 +95,8 @@ impl RowCodec {
     pub(super) fn unflatten(&self, mut columns: Vec<ArrayRef>) -> io::Result<RecordBatch> {
         for (column, packer) in columns.iter_mut().zip(&self.packers) {
             let Some(packer) = packer else {
-                // Drop a bitmap without nulls. It depends on the neighbouring rows, and must not affect the encoding.
+                // Drop the null bitmap if the column has no nulls. Whether such a bitmap is present depends on the
+                // neighbouring rows, and must not affect the encoding.
                 *column = make_array(column.to_data());
                 continue;
             };

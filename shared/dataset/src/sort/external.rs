@@ -13,7 +13,7 @@ use std::ops::Range;
 const THREAD_BYTES_MIN: usize = 8 << 20;
 /// The most memory that is set aside for one task.
 const TASK_BYTES_MAX: usize = 192 << 20;
-/// A task has its rows in memory this many times: unsorted, sorted and encoded.
+/// The number of copies of its rows that a task holds: unsorted, sorted and encoded.
 const TASK_COPIES: usize = 3;
 /// The largest input of one run, which is chosen so that a column fits in the processor's cache.
 const RUN_BYTES_MAX: usize = 16 << 20;

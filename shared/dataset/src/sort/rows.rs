@@ -44,7 +44,7 @@ pub(crate) fn bytes_of(columns: &[ArrayRef], rows: Range<usize>) -> usize {
     columns.iter().map(bytes).sum()
 }
 
-/// Returns the shortest non-empty start of `rows` that `is_enough`, or else all of them.
+/// Returns the shortest non-empty prefix of `rows` that satisfies `is_enough`, or else all of `rows`.
 pub(crate) fn shortest_start(rows: Range<usize>, is_enough: &dyn Fn(Range<usize>) -> bool) -> Range<usize> {
     let (mut low, mut high) = (rows.start + 1, rows.end);
     while low < high {

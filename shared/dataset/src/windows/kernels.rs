@@ -110,7 +110,7 @@ impl<T: WindowValue> RunningKernel<T> {
             (_, usize::MAX) => all.for_each(|(value, group)| accumulate(function, &mut prefixes[group], value)),
             _ => {
                 windows.resize_with(count, GroupWindow::default);
-                // The constant gives sums a loop of their own.
+                // Passing a constant lets the compiler specialise the loop for sums.
                 if matches!(function, Sum | Mean) {
                     self.slide(Sum, rows, values, groups);
                 } else {
@@ -223,7 +223,7 @@ pub(super) struct GroupRank {
     tie: i64,
 }
 
-/// Returns each row's rank in its group, or its number there if `function` is no rank.
+/// Returns each row's rank in its group, or its row number in the group if `function` is not a rank.
 pub(super) fn ranks(function: WindowFunction, states: &mut [GroupRank], ties: &[i64], groups: &[u32]) -> Vec<i64> {
     let rank = |(tie, group): (&i64, &u32)| {
         let state = &mut states[*group as usize];

@@ -1,11 +1,11 @@
-//! Caches the values of hoisted terms, and presents them for consecutive rows of the grid.
+//! Caches the values of hoisted terms, and returns them as slices for consecutive rows of the grid.
 
 use super::hoisting::{PAGE_ROWS, TermGroup};
 use super::projection::Projection;
 use multiversion::multiversion;
 use std::ops::Range;
 
-/// Copies are filled in steps of this many rows, and have space for one step too many.
+/// `repeat_each` writes this many rows at a time, so each buffer in `copies` has this many rows of padding.
 const FILL_ROWS: usize = 16;
 
 /// Computes all terms for rows of the subgrid. Returns `None` if one of those rows fails.
@@ -14,13 +14,13 @@ pub(super) type ComputeTerms<'a> = dyn FnMut(Range<u64>, &mut [&mut [u64]]) -> O
 /// A direct-mapped cache of pages of a subgrid. A page is computed when a row first needs it.
 pub(super) struct TermCache {
     projection: Projection,
-    /// The number of the page at each position.
+    /// The number of the page that each cache slot holds, if any.
     pages: Vec<Option<u64>>,
-    /// The pages of each term.
+    /// For each term, the values of its cached pages.
     tables: Vec<Vec<u64>>,
-    /// The values of each term for the current rows, unless the tables are read in place.
+    /// For each term, one value per current row. Unused if `tables` is read in place.
     copies: Vec<Vec<u64>>,
-    /// Where the current rows begin in the tables, if those are read in place.
+    /// The offset of the current row in `tables`, or `None` if the values are in `copies`.
     start: Option<usize>,
 }
 
@@ -32,7 +32,7 @@ impl TermCache {
         Self { projection, pages: vec![None; pages as usize], tables, copies, start: None }
     }
 
-    /// Returns the most rows that [`Self::seek`] gives at once.
+    /// Returns the stretch length, which is the maximum number of rows that one [`Self::seek`] makes available.
     pub(super) fn stretch(&self) -> u64 {
         self.projection.stretch()
     }
@@ -55,8 +55,8 @@ impl TermCache {
         Some(if self.is_uniform() { rows } else { cached.len() })
     }
 
-    /// Like [`Self::seek`], for several stretches. The values are then one for each uniform stretch, or otherwise those
-    /// of one whole stretch.
+    /// Like [`Self::seek`], but covers several stretches of a series. [`Self::values`] then returns one value per
+    /// stretch if the cache is uniform, and otherwise the values of one stretch, which all the stretches share.
     pub(super) fn seek_series(&mut self, row: u64, wanted: usize, compute: &mut ComputeTerms<'_>) -> Option<usize> {
         let (rows, stretch) = (rows_until(self.projection.series(), row, wanted), self.stretch() as usize);
         let offset = (row % self.stretch()) as usize;
@@ -72,7 +72,7 @@ impl TermCache {
         Some(rows)
     }
 
-    /// Makes `first` the current row, with a copy that has a value for each of `rows` rows.
+    /// Makes `first` the current row, and fills `copies` with each term's value in the next `rows` rows.
     pub(super) fn copy(&mut self, first: u64, rows: usize, compute: &mut ComputeTerms<'_>) -> Option<()> {
         self.start = None;
         self.copies.iter_mut().for_each(|copy| copy.resize(copy.len().max(rows + FILL_ROWS), 0));
@@ -80,7 +80,8 @@ impl TermCache {
         while done < rows {
             let row = first + done as u64;
             let (in_stretch, in_series) = (rows_until(stretch, row, rows - done), rows_until(series, row, rows - done));
-            // The length of the whole stretches that were just copied in this series.
+            // The number of rows of the current series that this call has already copied, rounded down to a multiple of
+            // `stretch`.
             let repeated = ((row % series).min(done as u64) / stretch * stretch) as usize;
             done += if self.is_uniform() {
                 let stretch = stretch.min(rows as u64) as usize;
@@ -104,7 +105,7 @@ impl TermCache {
         Some(())
     }
 
-    /// Returns where the tables hold up to `wanted` consecutive rows of the subgrid, from the one that `row` maps to.
+    /// Caches up to `wanted` subgrid rows, starting at the one for grid row `row`. Returns their range in `tables`.
     fn fetch(&mut self, row: u64, wanted: usize, compute: &mut ComputeTerms<'_>) -> Option<Range<usize>> {
         let (index, capacity) = (self.projection.index(row), self.pages.len() as u64 * PAGE_ROWS);
         let start = (index % capacity) as usize;
@@ -122,7 +123,8 @@ impl TermCache {
     }
 }
 
-/// Writes the first value `first` times, and each later one `times` times, as far as whole steps fit in `out`.
+/// Fills `out` with `first` copies of the first value, then `times` copies of each later value. Writes `FILL_ROWS`
+/// values at a time, so `out` needs that much padding.
 #[multiversion(targets("x86_64+avx2"))]
 fn repeat_each(values: &[u64], first: usize, times: usize, out: &mut [u64]) {
     let (mut start, mut len) = (0, first);

@@ -3,17 +3,17 @@
 use super::projection::{AxisSet, Projection};
 use quipu_ir::{BinaryOperation, Operation, Register, TypedFormula};
 
-/// The rows of a subgrid that are computed at once.
+/// The number of subgrid rows in a cache page. A page is computed as a whole.
 pub(super) const PAGE_ROWS: u64 = 1024;
-/// A term whose stretches have this many rows can be read in place. Others are copied, with a value for each row.
+/// The minimum stretch length for reading a term directly from its cache. Shorter stretches are copied to a buffer.
 pub(super) const STRETCH_ROWS_MIN: u64 = 48;
-/// A larger cache is of no use once each value is read this often.
+/// A cache is not enlarged once each cached value is read this many times, because the gain would be negligible.
 const READS_ENOUGH: u64 = 1024;
-/// Stands for the inputs that are no axes.
+/// The bit that represents all inputs that are not axes.
 pub(super) const OTHER_INPUTS: AxisSet = 1 << (AxisSet::BITS - 1);
 
-/// Estimated nanoseconds to generate a point of an axis, to read and to write a cached value, and to start copying a
-/// stretch and a series of stretches.
+/// Estimated costs in nanoseconds, in order: generating an axis point, reading a cached value, writing a cached value,
+/// starting to copy a stretch, and starting to copy a series of stretches.
 const AXIS_NS: f64 = 0.5;
 const READ_NS: f64 = 0.2;
 const WRITE_NS: f64 = 0.5;
@@ -43,17 +43,17 @@ impl TermGroup {
         {
             (rows, reads) = larger;
         }
-        // The cached rows need not begin at the start of a page.
+        // Add one page, because the cached rows may start in the middle of a page.
         let pages = (rows.div_ceil(PAGE_ROWS) + 1).min(projection.rows().div_ceil(PAGE_ROWS));
         Self { axes, projection, pages, reads, registers: Vec::new() }
     }
 
-    /// Returns the memory of one term: its cache, and a page for its copy.
+    /// Returns the bytes that one term needs: its cache, plus one page for its copy buffer.
     fn term_bytes(&self) -> u64 {
         (self.pages + 1) * PAGE_ROWS * size_of::<u64>() as u64
     }
 
-    /// Returns the nanoseconds per row of the grid that remain of a term that costs `term_ns`.
+    /// Returns a term's cost in nanoseconds per grid row after hoisting. `term_ns` is the cost of computing it once.
     fn cost_ns(&self, term_ns: f64) -> f64 {
         let read_ns = match self.projection.stretch() {
             STRETCH_ROWS_MIN.. if self.projection.is_uniform() => 0.0,
@@ -64,11 +64,11 @@ impl TermGroup {
     }
 }
 
-/// How a formula is divided.
+/// The terms that are hoisted out of a formula, grouped by subgrid.
 #[derive(Debug, Default)]
 pub(super) struct HoistedTerms {
     pub groups: Vec<TermGroup>,
-    /// Operations that no result needs, but that can fail.
+    /// Operations whose values are unused, but which must still run because they can fail.
     pub checked: Vec<Register>,
 }
 
@@ -78,7 +78,7 @@ impl HoistedTerms {
     pub(super) fn choose(formula: &TypedFormula, inputs: &[AxisSet], lens: &[u64], bytes: &mut u64) -> Self {
         let (facts, inner) = (axes_and_costs(formula, inputs), inner_axes(lens));
         let mut terms = Self::default();
-        // Whether the remaining formula reads a register, and whether a hoisted term does.
+        // For each register: whether the per-row formula reads it, and whether a hoisted term reads it.
         let (mut is_read, mut is_in_term) = (vec![false; facts.len()], vec![false; facts.len()]);
         formula.results().iter().for_each(|result| is_read[*result as usize] = true);
         for (index, instruction) in formula.instructions().iter().enumerate().rev() {
@@ -89,7 +89,7 @@ impl HoistedTerms {
             }
             let is_term =
                 !matches!(operation, Operation::Constant(_) | Operation::Binary(BinaryOperation::Argument, ..));
-            // A term of short inner axes can be read in place if it is computed over all inner axes.
+            // Also try the subgrid with all inner axes, whose longer stretches let the term be read in place.
             let subgrids = [axes, if axes & inner == 0 { axes } else { axes | inner }];
             let is_hoisted = is_read[index]
                 && is_term
@@ -104,7 +104,7 @@ impl HoistedTerms {
         terms
     }
 
-    /// Adds a term to the group of the cheaper subgrid. Returns false if computing it for each row is cheaper still.
+    /// Hoists `term` into the cheaper of `subgrids`. Returns false if neither saves time while fitting in `bytes`.
     fn hoist(&mut self, term: Register, cost_ns: f64, subgrids: [AxisSet; 2], lens: &[u64], bytes: &mut u64) -> bool {
         let (mut best, mut least_ns) = (None, cost_ns);
         for axes in subgrids {
@@ -129,8 +129,8 @@ fn operands(operation: Operation) -> impl Iterator<Item = usize> {
     operands.into_iter().take(count).map(|operand| operand as usize)
 }
 
-/// Returns for each register the axes that it depends on, and the time per row that hoisting it saves: that of its own
-/// operation, and of those that only it needs.
+/// Returns, for each register, the axes that it depends on and the nanoseconds per row that hoisting it would save. The
+/// saving includes the cost of operands that no other instruction reads.
 fn axes_and_costs(formula: &TypedFormula, inputs: &[AxisSet]) -> Vec<(AxisSet, f64)> {
     let mut readers = vec![0_u32; formula.instructions().len()];
     formula.instructions().iter().flat_map(|own| operands(own.operation)).for_each(|operand| readers[operand] += 1);
@@ -149,7 +149,8 @@ fn axes_and_costs(formula: &TypedFormula, inputs: &[AxisSet]) -> Vec<(AxisSet, f
     facts
 }
 
-/// Returns the last axes, as many as give a long stretch.
+/// Returns the fewest trailing axes whose lengths multiply to at least `STRETCH_ROWS_MIN`, or all axes if the grid is
+/// smaller. Axes of length 1 are omitted.
 fn inner_axes(lens: &[u64]) -> AxisSet {
     let (mut axes, mut rows) = (0, 1);
     for (axis, len) in lens.iter().enumerate().rev() {

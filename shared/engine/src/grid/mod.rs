@@ -1,6 +1,6 @@
 //! Evaluates a formula over a grid, computing each term only as often as its axes change.
 //!
-//! [`hoisting`] chooses the terms, [`cache`] holds their values, and [`program`] runs what remains for each row. Every
+//! [`hoisting`] chooses the terms, [`cache`] holds their values, and [`program`] evaluates the rest for each row. Every
 //! value comes from the same operations as without hoisting. If one of them fails, the engine evaluates the block
 //! without hoisting, which finds the failing rows.
 
@@ -27,9 +27,9 @@ const MISSES_MAX: u32 = 8;
 /// The hoisted form of an engine's formula.
 pub(crate) struct GridRun {
     program: GridProgram,
-    /// The address of the formula, which distinguishes it from the other forms in its plan.
+    /// The address of the `TypedFormula` that `program` was built from. A plan has several variants of its formula.
     formula: usize,
-    /// The type of the only result, if it is never null and depends only on axes.
+    /// The result's type, if the formula has a single result that is never null and depends only on axes.
     column_type: Option<RegisterType>,
     misses: u32,
     _charge: Charge,
@@ -43,8 +43,8 @@ impl Plan {
 }
 
 impl Engine {
-    /// Declares that blocks hold consecutive rows of `sweep`, and that their column i is the axis `axes[i]`, if any.
-    /// Hoisted terms take what they need of the free memory in `budget`.
+    /// Enables hoisting. Every block must then hold consecutive rows of `sweep`. `axes[i]` is the axis that column i
+    /// holds, if any. The caches are sized to fit the free memory in `budget`, and are charged to it.
     pub fn use_grid(&mut self, sweep: &SweepSource, axes: &[Option<usize>], budget: &Arc<ByteBudget>) {
         let Some(typed) = self.plan.for_grid().vectorised().filter(|typed| typed.is_splittable()) else { return };
         let input = |input: &Input| match (axes.get(input.column), input.ty) {
@@ -67,8 +67,8 @@ impl Engine {
         self.grid = Some(Box::new(GridRun { program, formula, column_type, misses: 0, _charge: charge }));
     }
 
-    /// Evaluates rows of the grid without a block of inputs. Returns false if they need [`Self::evaluate`], because a
-    /// row may fail or be null, or because the formula reads more than numeric axes.
+    /// Evaluates rows of the grid without a block of inputs. Returns false if the caller must use [`Self::evaluate`],
+    /// because a row may fail or be null, or because the formula reads more than numeric axes.
     pub fn evaluate_grid(&mut self, rows: Range<u64>, values: &mut Values) -> bool {
         let Some(ty) = self.grid.as_ref().and_then(|grid| grid.column_type) else { return false };
         let len = (rows.end - rows.start) as usize;
@@ -87,8 +87,8 @@ impl Engine {
         is_done
     }
 
-    /// Like [`Self::evaluate_grid`], but adds the float of the i-th row to lane `i % SUM_LANES` instead of storing it.
-    /// Returns `None` unless the formula runs as machine code.
+    /// Like [`Self::evaluate_grid`], but adds the float result of row i to lane `i % SUM_LANES` instead of storing it.
+    /// Returns `None` unless the formula is JIT-compiled.
     pub fn sum_grid(&mut self, rows: Range<u64>) -> Option<[f64; SUM_LANES]> {
         let mut lanes = [0.0; SUM_LANES];
         let can_sum =
@@ -120,7 +120,7 @@ impl Engine {
     ) -> bool {
         let Some(grid) = &mut self.grid else { return false };
         let rows = block.first_row..block.first_row + block.len as u64;
-        // Expensive calls must skip the rows that are marked.
+        // Expensive calls must skip marked rows, which the hoisted program cannot do.
         let skips_rows = typed.defers() && self.marks.iter().any(|mark| *mark != 0);
         if grid.formula != std::ptr::from_ref(typed).addr() || skips_rows || grid.misses >= MISSES_MAX {
             return false;

@@ -16,10 +16,10 @@ use quipu_spec::block::Column;
 use smallvec::SmallVec;
 use std::ops::Range;
 
-/// Terms are hoisted out of hoisted terms to this depth. Each level may duplicate common subexpressions.
+/// The maximum depth of recursive hoisting. It is limited because each level may duplicate common subexpressions.
 pub(super) const LEVELS: u32 = 3;
 
-/// What an input of a formula is in a grid.
+/// The source of a formula's input during a sweep over a grid.
 #[derive(Clone)]
 pub(super) enum GridInput {
     /// The points of the axis with this index.
@@ -30,49 +30,49 @@ pub(super) enum GridInput {
     Other,
 }
 
-/// Where the formula that remains after hoisting reads an input.
+/// The source of an input of `GridProgram::rest`, the per-row formula that remains after hoisting.
 enum RestInput {
     Term {
         group: usize,
         term: usize,
     },
-    /// An input of the whole formula, with a buffer in which it is generated if no block supplies it.
+    /// An input of the original formula: its index, its source, and a buffer for generating it without a block.
     Own(usize, GridInput, Column),
 }
 
-/// Where results go.
+/// The destination of a formula's results.
 pub(super) enum GridSink<'a, 'b> {
     Columns(&'a mut [&'b mut [u64]]),
-    /// The only result of the i-th row is added to lane `i % SUM_LANES`. This needs the JIT.
+    /// Adds the single result of row i to lane `i % SUM_LANES`. Only the JIT supports this.
     Sum(&'a mut [f64; SUM_LANES]),
 }
 
 /// The buffers of an engine's tiers.
 pub(super) struct TierBuffers<'a> {
     pub registers: &'a mut Registers,
-    /// `None` if formulas are to be interpreted.
+    /// The JIT's buffers, or `None` to use the interpreter.
     #[cfg(feature = "jit")]
     pub scratch: Option<&'a mut Scratch>,
 }
 
-/// Which terms the remaining formula reads in place. The others are copied.
+/// The rule for which terms the per-row formula reads directly from their caches. Other terms are copied first.
 #[derive(Clone, Copy)]
 struct TermAccess {
-    /// The shortest stretch of such a term.
+    /// A term is read in place only if its stretches (runs of rows; see `projection`) are at least this long.
     stretch_min: u64,
-    /// Whether such a term may be uniform.
+    /// Whether a uniform term, which has one value per stretch, may be read in place.
     takes_uniform: bool,
 }
 
 impl TermAccess {
-    /// The interpreter, like kernels, needs many rows at once.
+    /// The interpreter is efficient only on long slices, so it reads in place only stretches of at least a page.
     const INTERPRETED: Self = Self { stretch_min: PAGE_ROWS, takes_uniform: false };
 
     fn is_in_place(self, cache: &TermCache) -> bool {
         cache.stretch() >= self.stretch_min && (self.takes_uniform || !cache.is_uniform())
     }
 
-    /// Returns whether the code runs for each of several short stretches.
+    /// Returns whether stretches are shorter than a page, in which case the compiled code is called once per stretch.
     fn has_stretches(self) -> bool {
         self.stretch_min < PAGE_ROWS
     }
@@ -82,7 +82,7 @@ impl TermAccess {
     }
 }
 
-/// The machine code of a remaining formula.
+/// The JIT-compiled code of `GridProgram::rest`.
 #[cfg(feature = "jit")]
 struct RestCode {
     code: Compiled,
@@ -92,19 +92,19 @@ struct RestCode {
 }
 
 pub(super) struct GridProgram {
-    /// The formula that remains for each row.
+    /// The part of the formula that is not hoisted, and so is evaluated for every row.
     pub rest: TypedFormula,
     inputs: Vec<RestInput>,
     groups: Vec<(TermCache, GridProgram)>,
     interpreter: Interpreted,
-    /// The code of `rest` that writes columns, and the code that sums.
+    /// The compiled variants of `rest`: index 0 writes columns, and index 1 sums the results.
     #[cfg(feature = "jit")]
     compiled: [std::sync::OnceLock<Option<RestCode>>; 2],
 }
 
 impl GridProgram {
-    /// Divides `formula`, and deducts the memory of its caches from `bytes`. Returns `None` if a part needs too many
-    /// registers.
+    /// Splits `formula` into hoisted terms and a per-row formula, and deducts the memory of the caches from `bytes`.
+    /// Returns `None` if any part needs too many registers.
     pub(super) fn new(
         formula: &TypedFormula,
         inputs: &[GridInput],
@@ -159,7 +159,8 @@ impl GridProgram {
 
     /// Evaluates `rows`. `supplied` has the formula's inputs for those rows, if a block holds them.
     ///
-    /// Returns `None` if an input or the JIT is missing, or if a row fails. That may be another row of the grid.
+    /// Returns `None` if an input or the JIT is missing, or if a row fails. The failing row may be outside `rows`,
+    /// because terms are computed a page at a time.
     pub(super) fn run(
         &mut self,
         rows: Range<u64>,
@@ -193,7 +194,7 @@ impl GridProgram {
         Some(())
     }
 
-    /// Makes the inputs of `rest` available from `row` on, and returns for how many of the `wanted` rows.
+    /// Prepares the inputs of `rest` for up to `wanted` rows, starting at `row`. Returns the number of rows prepared.
     fn prepare(
         &mut self,
         row: u64,
@@ -231,7 +232,8 @@ impl GridProgram {
         None
     }
 
-    /// Returns how the machine code of `rest` reads the terms, or `None` if no such code runs.
+    /// JIT-compiles `self.rest` on first use, and returns how the compiled code accesses the cached terms. Returns
+    /// `None` if the JIT is not in use or compilation fails.
     #[cfg(feature = "jit")]
     fn compile(&self, sums: bool, buffers: &TierBuffers<'_>) -> Option<TermAccess> {
         let flags = |holds: &dyn Fn(&TermCache) -> bool| {
@@ -255,7 +257,7 @@ impl GridProgram {
         Some(self.compiled[usize::from(sums)].get_or_init(compile).as_ref()?.access)
     }
 
-    /// Computes the rows `range` of `sink`, which begin at `row` of the grid.
+    /// Evaluates `rest` into the rows `range` of `sink`. `row` is the grid row that corresponds to `range.start`.
     #[cfg_attr(not(feature = "jit"), allow(unused_variables))]
     fn run_rest(
         &self,

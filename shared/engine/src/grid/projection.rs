@@ -1,23 +1,26 @@
-//! Maps the rows of a grid to those of a subgrid, which has only some of its axes.
+//! Maps the rows of a grid to the rows of a subgrid, which has a subset of the grid's axes.
+//!
+//! A *stretch* is a run of grid rows that map either to one subgrid row (a *uniform* stretch) or to consecutive subgrid
+//! rows. A *series* is a run of stretches; see [`Projection::series`].
 
 /// A set of axes, with one bit for each.
 pub(super) type AxisSet = u128;
 
-/// Adjacent axes of the subgrid, which vary like a single one.
+/// Subgrid axes that are adjacent in the grid, and so can be indexed as a single axis.
 #[derive(Clone, Copy, Debug)]
 struct AxisSpan {
     len: u64,
-    /// The rows between two of the span's points, in the grid and in the subgrid.
+    /// The distance in rows between consecutive points: `stride` in the grid, and `sub_stride` in the subgrid.
     stride: u64,
     sub_stride: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Projection {
-    /// The spans, from the one that varies fastest. There is at least one.
+    /// The spans, with the fastest-varying one first. Never empty.
     spans: Vec<AxisSpan>,
     grid_rows: u64,
-    /// The length of each axis in the subgrid, which is 1 for those that it lacks.
+    /// The length of each grid axis in the subgrid. An axis that the subgrid omits has length 1.
     pub lens: Vec<u64>,
 }
 
@@ -58,13 +61,13 @@ impl Projection {
         self.spans[0].stride > 1
     }
 
-    /// Returns the length of the stretches into which the grid's rows divide.
+    /// Returns the number of grid rows in one stretch.
     pub(super) fn stretch(&self) -> u64 {
         if self.is_uniform() { self.spans[0].stride } else { self.spans[0].len }
     }
 
-    /// Returns the rows in a series of stretches. Within a series, uniform stretches map to consecutive rows, and other
-    /// stretches repeat.
+    /// Returns the number of grid rows in one series. Within a series, uniform stretches map to consecutive subgrid
+    /// rows, whereas non-uniform stretches all map to the same range of subgrid rows.
     pub(super) fn series(&self) -> u64 {
         if self.is_uniform() { self.spans[0].stride * self.spans[0].len } else { self.stride_after(0) }
     }
@@ -73,8 +76,7 @@ impl Projection {
         self.spans.get(span + 1).map_or(self.grid_rows, |next| next.stride)
     }
 
-    /// Returns, in ascending order, numbers of subgrid rows that a cache could hold, each with how often a cached row
-    /// is then read.
+    /// Returns the candidate cache sizes in ascending order, as pairs of (subgrid rows, reads per cached row).
     pub(super) fn cache_sizes(&self) -> Vec<(u64, u64)> {
         let mut sizes = vec![(1, self.spans[0].stride)];
         for (index, span) in self.spans.iter().enumerate() {

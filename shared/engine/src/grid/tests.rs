@@ -56,7 +56,7 @@ fn assert_same(ours: &Values, plain: &Values, case: &str) {
     assert_eq!(valid.find(differs), None, "{case}");
 }
 
-/// Returns whether every block could be evaluated without its inputs.
+/// Asserts that hoisting does not change the results. Returns whether `evaluate_grid` handled every block.
 fn compare(text: &str, shape: [u64; 4], tier: TierChoice, bytes: u64) -> bool {
     let (sweep, budget) = (sweep(shape), ByteBudget::new("terms", bytes));
     let mut hoisting = engine(text, &sweep, tier, Some(&budget));

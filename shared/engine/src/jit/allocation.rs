@@ -17,7 +17,7 @@ pub(super) fn allocate(body: &[VectorInstruction<usize>], vectors: usize) -> Vec
         VectorInstruction::Apply(.., values) => Some(values),
     };
     let mut next_use = vec![NEVER; body.len()];
-    // For each instruction, when each of its operands is needed again.
+    // For each instruction, the position of the next use of each of its operands.
     let mut later_uses = vec![[NEVER; 3]; body.len()];
     for (index, instruction) in body.iter().enumerate().rev() {
         if let Some(values) = operands(instruction) {
@@ -59,14 +59,15 @@ struct Allocator {
     next_use: Vec<usize>,
     /// Where each value can be loaded from.
     homes: Vec<Option<VectorAddress>>,
-    /// The value in each of [`REGISTERS`]. The last is left to the encoder if it converts elements.
+    /// The value in each of [`REGISTERS`]. If elements are converted, the encoder reserves the last register.
     held: Vec<Option<usize>>,
     free_spills: Vec<usize>,
     out: VectorLoop,
 }
 
 impl Allocator {
-    /// Returns the registers of an instruction's operands. They cannot evict each other, since they are needed first.
+    /// Loads an instruction's operands, and returns their registers. Loading one operand never evicts another, because
+    /// the operands have the nearest next use.
     fn read(&mut self, values: [usize; 3], later_uses: [usize; 3]) -> [u8; 3] {
         let registers = values.map(|value| self.load(value));
         for (value, later_use) in values.into_iter().zip(later_uses) {

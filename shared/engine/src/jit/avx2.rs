@@ -1,8 +1,8 @@
 //! Encodes vector loops for x86-64 with AVX2, in the System V calling convention.
 //!
-//! The arguments are the argument table in `rdi`, the bytes of a column that remain in `rsi`, the frame in `rdx`, the
-//! constants in `rcx` and the offset into the columns in `r8`. `rax` is the address of one column, or of its current row
-//! if it has a format. `r9` is then the number of that row, and `r10` and `ymm15` are temporaries.
+//! The arguments are the argument table in `rdi`, the remaining bytes per column in `rsi`, the frame in `rdx`, the
+//! constants in `rcx` and the offset into the columns in `r8`. `rax` is the address of one column, or of its current
+//! row if it has a format. `r9` is then the number of that row, and `r10` and `ymm15` are temporaries.
 
 #![allow(clippy::useless_conversion, reason = "the assembler's macro converts each register number")]
 
@@ -15,10 +15,10 @@ use quipu_kernel::prefetch::LINE_BYTES;
 /// The vector registers that may hold values.
 pub(super) const REGISTERS: [u8; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 
-/// Whether columns may have a format.
+/// Whether this encoder can load and store columns that have an [`ElementFormat`].
 pub(super) const CONVERTS_ELEMENTS: bool = true;
 
-/// How far ahead a column with a format is prefetched. The processor alone leaves some of the memory bandwidth unused.
+/// The prefetch distance for columns with an element format. Hardware prefetching alone does not saturate memory.
 const PREFETCH_BYTES: i32 = 1024;
 const PREFETCH_ROWS_MIN: i32 = 16;
 
@@ -28,7 +28,7 @@ macro_rules! emit {
     ($code:ident $($instructions:tt)*) => { dynasm!($code; .arch x64 $($instructions)*) };
 }
 
-/// Returns whether this processor runs the code.
+/// Returns whether this machine can run the generated code.
 pub(super) fn is_supported() -> bool {
     #[cfg(all(unix, target_arch = "x86_64"))]
     return std::is_x86_feature_detected!("avx2");
@@ -65,7 +65,7 @@ pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
         }
         emit!(code; add r8, bytes; sub rsi, bytes; =>test; cmp rsi, bytes; jae =>start);
         if index + 1 == loops.len() {
-            // If rows remain, repeat the body over the last rows.
+            // Handle leftover rows with one more iteration, which overlaps the previous one.
             emit!(code; add r8, rsi; sub r8, bytes; test rsi, rsi; mov esi, bytes; jnz =>start);
         }
     }
@@ -113,7 +113,7 @@ fn element_offsets(vector: usize, format: ElementFormat) -> [i32; VECTOR_ROWS] {
     std::array::from_fn(|lane| (vector * VECTOR_ROWS + lane) as i32 * format.stride as i32)
 }
 
-/// Prefetches later elements, about once for each cache line that a vector enters.
+/// Emits prefetches for upcoming elements, about one per cache line.
 fn prefetch(code: &mut Assembler, vector: usize, format: ElementFormat) {
     let stride = format.stride as i32;
     for offset in element_offsets(vector, format) {
@@ -187,7 +187,8 @@ fn store_elements(code: &mut Assembler, vector: usize, format: ElementFormat, fr
             if format.kind == ElementKind::Float {
                 emit!(code; vcvtpd2ps xmm15, Ry(from));
             } else {
-                // `vshufps xmm15, from, xmm15, 0x88` takes the lower halves. dynasm 5.1 swaps its operands.
+                // Pack the low 32 bits of each lane with `vshufps xmm15, from, xmm15, 0x88`. Emit it as raw bytes,
+                // because dynasm 5.1 swaps its operands.
                 emit!(code; vextractf128 xmm15, Ry(from), 1);
                 code.extend([0xc4, 0x41, (15 - from) << 3, 0xc6, 0xff, 0x88]);
             }
@@ -200,7 +201,8 @@ fn store_elements(code: &mut Assembler, vector: usize, format: ElementFormat, fr
             }
         }
         _ => {
-            // `vmovmskpd r10d, from`, which dynasm 5.1 encodes for 128 bits only. The product moves bit i to byte i.
+            // Emit `vmovmskpd r10d, from` as raw bytes, because dynasm 5.1 encodes only its 128-bit form. The
+            // multiplication then moves bit i of the mask to byte i.
             code.extend([0xc4, 0x61 ^ ((from & 8) << 2), 0x7d, 0x50, 0xd0 | (from & 7)]);
             emit!(code; imul r10d, r10d, DWORD 0x0020_4081; and r10d, DWORD 0x0101_0101; mov [rax + a], r10d);
         }
@@ -218,7 +220,7 @@ fn apply(code: &mut Assembler, to: u8, operation: V, [a, b, c]: [u8; 3]) {
         V::Floor => emit!(code; vroundpd Ry(to), Ry(a), 9),
         V::Ceil => emit!(code; vroundpd Ry(to), Ry(a), 10),
         V::Trunc => emit!(code; vroundpd Ry(to), Ry(a), 11),
-        // dynasm 5.1 swaps the operands of the general form, `vcmppd`.
+        // Avoid the general comparison `vcmppd`, because dynasm 5.1 swaps its operands.
         V::EqualFloat => emit!(code; vcmpeqpd Ry(to), Ry(a), Ry(b)),
         V::LessFloat => emit!(code; vcmpltpd Ry(to), Ry(a), Ry(b)),
         V::LessEqualFloat => emit!(code; vcmplepd Ry(to), Ry(a), Ry(b)),
@@ -232,7 +234,7 @@ fn apply(code: &mut Assembler, to: u8, operation: V, [a, b, c]: [u8; 3]) {
         V::Or => emit!(code; vorpd Ry(to), Ry(a), Ry(b)),
         V::Xor => emit!(code; vxorpd Ry(to), Ry(a), Ry(b)),
         V::ShiftLeft => emit!(code; vpsllvq Ry(to), Ry(a), Ry(b)),
-        // dynasm 5.1 encodes `vpsrlq` with an immediate count for 128 bits only.
+        // Use a per-lane shift, because dynasm 5.1 encodes `vpsrlq` with an immediate count only for 128 bits.
         V::ShiftRight => emit!(code; vpsrlvq Ry(to), Ry(a), Ry(b)),
         V::Blend => emit!(code; vblendvpd Ry(to), Ry(c), Ry(b), Ry(a)),
     }

@@ -24,8 +24,8 @@ pub(super) struct MachineCode {
     pub can_fail: bool,
 }
 
-/// A compiled segment. It takes the argument table, the bytes of one column, the frame, the constants and the byte
-/// offset of the first row.
+/// A compiled segment. It takes the argument table, the bytes to process per column, the frame, the constants and the
+/// byte offset of the first row.
 type Entry = unsafe extern "C" fn(*const u64, usize, *mut u64, *const u64, usize);
 
 /// Copies machine code into executable memory.
@@ -64,8 +64,8 @@ impl MachineCode {
         Ok(Self { memory, entries, constants, frame_words: frame_vectors * VECTOR_ROWS, can_fail })
     }
 
-    /// Runs a segment over `rows`. Unless they are a multiple of [`PASS_ROWS`], the last iteration overlaps the one
-    /// before it.
+    /// Runs a segment over `rows`. If the row count is not a multiple of [`PASS_ROWS`], the last iteration overlaps the
+    /// one before it.
     ///
     /// # Safety
     /// `table` must have an entry for each input, result and slot of this code's formula and plan, in that order. The
@@ -80,7 +80,7 @@ impl MachineCode {
         let [bytes, offset] = [rows.len(), rows.start].map(|rows| rows * size_of::<u64>());
         prepare_for_execution(code);
         // SAFETY: the encoder has written a function with the signature of `Entry` at this offset. It accesses only the
-        // frame, the constants and the columns, for which the caller answers.
+        // frame, the constants and the columns. The caller guarantees that the columns are valid.
         unsafe {
             let entry = std::mem::transmute::<*const u8, Entry>(code.as_ptr());
             entry(table.as_ptr(), bytes, frame.as_mut_ptr(), self.constants.as_ptr(), offset);

@@ -7,25 +7,25 @@ pub enum ElementKind {
     Boolean,
     /// An int of 1, 2, 4 or 8 bytes.
     Signed,
-    /// Like `Signed`. A value above `i64::MAX` fails.
+    /// An unsigned int of 1, 2, 4 or 8 bytes. A value above `i64::MAX` fails its row.
     Unsigned,
     /// A float of 4 or 8 bytes.
     Float,
 }
 
-/// The elements of an array, in native byte order.
+/// The type and memory layout of an array's elements, which are in native byte order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ElementFormat {
     /// The type.
     pub kind: ElementKind,
-    /// The size of an element, which must be one that `kind` lists.
+    /// The size of an element in bytes. [`ElementKind`] documents the valid sizes.
     pub bytes: usize,
     /// The distance in bytes from one row to the next.
     pub stride: isize,
 }
 
 impl ElementFormat {
-    /// The offsets within one loop iteration must fit in 32 bits.
+    /// The maximum stride in bytes. It keeps the offsets within one loop iteration in the range of an `i32`.
     const STRIDE_MAX: usize = 1 << 24;
 
     /// Returns whether an input may have this format.
@@ -53,7 +53,7 @@ impl ElementFormat {
         self.bytes == size_of::<u64>() && self.is_contiguous()
     }
 
-    /// Returns the least and the greatest int.
+    /// Returns the minimum and maximum value of an integer element.
     pub(super) fn bounds(self) -> (i64, i64) {
         let unused = 64 - 8 * self.bytes;
         match self.kind {

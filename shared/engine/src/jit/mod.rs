@@ -44,7 +44,7 @@ use smallvec::SmallVec;
 use std::ops::Range;
 use vector::{FAILURE_VECTOR, VECTOR_ROWS};
 
-/// The rows of the shortest loop iteration.
+/// The number of rows that one iteration of the narrowest compiled loop processes.
 const PASS_ROWS: usize = SUM_LANES;
 
 /// The maximum size of a formula that the JIT compiles, in work units: an operation counts as 1, and an operation with
@@ -84,21 +84,21 @@ pub(crate) enum Checks {
     Checked,
     /// The caller has proven that no row fails: the code has no checks, and int arithmetic wraps.
     Proven,
-    /// Like `Checked`, but rows whose ints are too large for [`speculation`] fail too. It needs the inputs' formats.
+    /// Like `Checked`, but also fails rows whose ints are too large for [`speculation`]. Requires input formats.
     Speculative,
 }
 
-/// The variant of a formula's code.
+/// Options that select which variant of a formula's code is generated.
 #[derive(Clone, Debug)]
 pub(crate) struct CodeOptions {
     pub checks: Checks,
-    /// Marks the inputs that have one value for all rows of a call, and are passed as a slice of that value.
+    /// For each input, whether it is constant during a call. Such an input is passed as a one-element slice.
     pub uniform: Vec<bool>,
     /// Whether the code is for [`Compiled::sum`] instead of [`Compiled::run`]. The only result must then be a float.
     pub sums: bool,
     /// For [`StridedCode`], the formats of the inputs and results. Otherwise empty.
     pub formats: Vec<ElementFormat>,
-    /// Whether speculative code takes factors and dividends of up to 64 bits, which needs more instructions.
+    /// Whether speculative code supports factors and dividends of up to 64 bits, at the cost of more instructions.
     pub has_large_ints: bool,
 }
 
@@ -136,7 +136,7 @@ pub(crate) enum JitError {
     /// The system refuses executable memory, as a hardened system may.
     #[error("get executable memory: {0}; allow it to this process or switch the compiler off")]
     Memory(std::io::Error),
-    /// The assembler has refused the code, as it does if a loop is too long for a branch.
+    /// Assembly failed, for example because a loop is longer than the range of a branch instruction.
     #[error("assemble the formula: {0}")]
     Assemble(#[from] dynasmrt::DynasmError),
 }
@@ -186,7 +186,7 @@ impl Compiled {
         Self::with_options(formula, checks.into())
     }
 
-    /// Like [`Self::new`], for any variant of the code.
+    /// Like [`Self::new`], but takes all code generation options.
     pub(crate) fn with_options(formula: &TypedFormula, options: CodeOptions) -> Result<Self, JitError> {
         if formula.instructions().iter().any(|instruction| instruction.operation.is_int_function()) {
             return Err(JitError::IntFunction);
@@ -241,7 +241,7 @@ impl Compiled {
         self.chunks(scratch, inputs, &mut [], 0..whole);
         lanes.copy_from_slice(scratch.sums());
         if whole < rows {
-            // After one iteration from zero, each lane holds the result of one row.
+            // Run one iteration on zeroed sums, so that each lane holds one row's result. Add only the leftover rows.
             scratch.sums().fill(0.0);
             let first = rows.saturating_sub(PASS_ROWS);
             if whole > 0 {
@@ -285,7 +285,8 @@ impl Compiled {
         scratch.padded = buffer;
     }
 
-    /// Evaluates no rows, or at least [`PASS_ROWS`]. Some are computed twice, unless they are a multiple of that.
+    /// Evaluates `rows` in chunks. The range must be empty or have at least [`PASS_ROWS`] rows. If its length is not a
+    /// multiple of [`PASS_ROWS`], some rows are computed twice.
     fn chunks(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]], rows: Range<usize>) {
         assert_eq!(inputs.len(), self.inputs, "wrong number of input columns");
         self.chunk_ranges(rows).for_each(|rows| self.chunk(scratch, inputs, outs, rows));
@@ -312,8 +313,8 @@ impl Compiled {
         }));
         table.extend(outs.iter_mut().map(|out| address(&mut out[range.clone()])));
         table.resize(self.inputs + self.results, 0);
-        // SAFETY: each address in the table is that of a slice of `range`, and `outs` lacks a result only if the code
-        // sums it. Results are borrowed mutably, so they overlap nothing.
+        // SAFETY: each address in the table points to a slice that covers `range`, and `outs` lacks a result only if
+        // the code sums it. Results are borrowed mutably, so they overlap nothing.
         #[allow(unsafe_code, reason = "machine code is called by address")]
         unsafe {
             self.steps(scratch, range.len(), &input);
@@ -332,7 +333,7 @@ impl Compiled {
         for step in &self.plan.steps {
             match step {
                 CodeStep::Segment(_) => {
-                    // SAFETY: the caller answers for the inputs and results. Each slot has `rows` values, and is not
+                    // SAFETY: the caller guarantees valid inputs and results. Each slot has `rows` values, and is not
                     // moved or resized while the table is in use: kernels only borrow its contents.
                     unsafe { self.code.call(segment, table, 0..rows, frame.rows_mut()) };
                     segment += 1;

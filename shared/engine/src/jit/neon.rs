@@ -1,6 +1,6 @@
 //! Encodes vector loops for 64-bit Arm.
 //!
-//! The arguments are the argument table in `x0`, the bytes of a column that remain in `x1`, the frame in `x2`, the
+//! The arguments are the argument table in `x0`, the remaining bytes per column in `x1`, the frame in `x2`, the
 //! constants in `x3` and the offset into the columns in `x4`. `x5` is the address of the current rows of one column.
 //! `x6`, `v30` and `v31` are temporaries.
 
@@ -10,10 +10,10 @@ use super::vector::{VECTOR_BYTES, VectorAddress, VectorInstruction, VectorLoop, 
 use dynasmrt::aarch64::Aarch64Relocation;
 use dynasmrt::{DynasmApi, DynasmError, DynasmLabelApi, VecAssembler, dynasm};
 
-/// The vector registers that may hold values. `v8` to `v15` belong to the caller.
+/// The vector registers that may hold values. `v8` to `v15` are omitted because they are callee-saved.
 pub(super) const REGISTERS: [u8; 22] = [0, 1, 2, 3, 4, 5, 6, 7, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29];
 
-/// Whether columns may have a format.
+/// Whether this encoder can load and store columns that have an element format.
 pub(super) const CONVERTS_ELEMENTS: bool = false;
 
 type Assembler = VecAssembler<Aarch64Relocation>;
@@ -22,7 +22,7 @@ macro_rules! emit {
     ($code:ident $($instructions:tt)*) => { dynasm!($code; .arch aarch64 $($instructions)*) };
 }
 
-/// Returns whether this processor runs the code.
+/// Returns whether this machine can run the generated code.
 pub(super) fn is_supported() -> bool {
     cfg!(unix)
 }
@@ -50,7 +50,7 @@ pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
         }
         emit!(code; add x4, x4, bytes; sub x1, x1, bytes; =>test; cmp x1, bytes; b.hs =>start);
         if index + 1 == loops.len() {
-            // If rows remain, repeat the body over the last rows.
+            // Handle leftover rows with one more iteration, which overlaps the previous one.
             emit!(code; add x4, x4, x1; sub x4, x4, bytes; tst x1, x1; movz x1, bytes; b.ne =>start);
         }
     }

@@ -12,7 +12,7 @@ use quipu_kernel::math::{Function2, canonical};
 /// smaller fraction.
 const BELOW_HALF: f64 = 0.499_999_999_999_999_94;
 pub(super) const SIGN: u64 = 1 << 63;
-/// Speculative code reuses an equal node among this many before it, so a quotient and its remainder share a division.
+/// The number of earlier nodes that speculative code searches for a duplicate, so that `/` and `%` share a division.
 const SHARED_NODES: usize = 128;
 
 /// One step for one vector of rows. Operands are the indexes of earlier nodes.
@@ -29,9 +29,9 @@ pub(super) enum VectorNode {
         format: Option<ElementFormat>,
         value: usize,
     },
-    /// Adds a float to the lanes of the sum.
+    /// Adds a node's float value to the running sum of each lane.
     Sum(usize),
-    /// Fails the rows in which the sign bit is set.
+    /// Fails each row in which the node's value has its sign bit set.
     Fail(usize),
 }
 
@@ -134,7 +134,7 @@ impl Translator<'_> {
         self.push(VectorNode::Fail(both));
     }
 
-    /// Fails the rows in which an unsigned value needs more than `bits` bits, from 1 to 63.
+    /// Fails the rows in which an unsigned value needs more than `bits` bits. `bits` must be in `1..=63`.
     pub(super) fn fail_if_wider(&mut self, unsigned: usize, bits: u32) {
         let excess = self.with_constant(V::ShiftRight, unsigned, bits.into());
         let negated = self.negate(excess);
@@ -157,12 +157,12 @@ impl Translator<'_> {
         self.options.formats.get(position).copied()
     }
 
-    /// The argument table holds the inputs, then the results, then the slots.
+    /// Returns the index of a register's slot in the argument table, where slots follow the inputs and results.
     fn slot_position(&self, register: Register) -> Option<usize> {
         Some(self.formula.inputs().len() + self.formula.results().len() + self.plan.slot_of[register as usize]?)
     }
 
-    /// Returns the value of a register, which is loaded if this segment has not computed it.
+    /// Returns the node that holds a register's value. Emits a load if this segment does not have the value yet.
     pub(super) fn value(&mut self, register: Register) -> usize {
         if let Some(value) = self.values[register as usize] {
             return value;
@@ -279,7 +279,7 @@ impl Translator<'_> {
     /// Converts ints without a conversion instruction, which AVX2 lacks. Each half of the int becomes the mantissa of a
     /// float. Removing the offsets of these floats is exact, so only the last addition rounds.
     pub(super) fn int_to_float(&mut self, a: usize) -> usize {
-        /// 2^52, and 2^84 + 2^63, whose second term makes the upper half unsigned.
+        /// The bits of the floats 2^52 and 2^84 + 2^63. The term 2^63 biases the signed upper half to be unsigned.
         const OFFSETS: [u64; 2] = [0x4330_0000_0000_0000, 0x4530_0000_8000_0000];
         let low = self.with_constant(V::And, a, u32::MAX.into());
         let low = self.with_constant(V::Or, low, OFFSETS[0]);
@@ -290,7 +290,7 @@ impl Translator<'_> {
         self.two(V::AddFloat, high, low)
     }
 
-    /// `known` is the value of `b`, if that is a constant.
+    /// Emits a binary operation. `known` is the value of `b` if `b` is a constant.
     fn binary(&mut self, operation: BinaryOperation, a: usize, b: usize, known: Option<u64>) -> usize {
         use BinaryOperation as B;
         match (operation, known) {
@@ -299,7 +299,7 @@ impl Translator<'_> {
             (B::AddFloat, _) => self.two(V::AddFloat, a, b),
             (B::SubFloat, _) => self.two(V::SubFloat, a, b),
             (B::MulFloat, _) => self.two(V::MulFloat, a, b),
-            // The reciprocal of a power of two is exact.
+            // Divide by a power of two by multiplying with its reciprocal, which is exact.
             (B::DivFloat, Some(bits)) if f64::from_bits(bits).is_normal() && bits.trailing_zeros() >= 52 => {
                 self.with_constant(V::MulFloat, a, f64::from_bits(bits).recip().to_bits())
             }
@@ -324,7 +324,7 @@ impl Translator<'_> {
         }
     }
 
-    /// `known` is the value of `by`, if that is a valid constant.
+    /// Emits a shift. `known` is the shift count if `by` is a constant below 64.
     fn shift(&mut self, is_left: bool, a: usize, by: usize, known: Option<u64>) -> usize {
         if self.is_checked && known.is_none() {
             self.fail_if_wider(by, u64::BITS.ilog2());
@@ -362,7 +362,7 @@ impl Translator<'_> {
         self.two(V::AddInt, high, low)
     }
 
-    /// Raises to one of the [`super::plan::PLAIN_EXPONENTS`].
+    /// Raises `a` to `exponent`, which must be one of [`super::plan::PLAIN_EXPONENTS`].
     fn power(&mut self, a: usize, exponent: f64) -> usize {
         if exponent == 2.0 {
             return self.one(V::MulFloat, a);
@@ -371,7 +371,7 @@ impl Translator<'_> {
             let one = self.constant(1_f64.to_bits());
             return self.two(V::DivFloat, one, a);
         }
-        // Unlike a square root, this power is +0 for -0, and infinity for minus infinity.
+        // The exponent is 0.5. Unlike `sqrt`, `pow` returns +0 for -0, and infinity for negative infinity.
         let unsigned_zero = self.with_constant(V::AddFloat, a, 0);
         let root = self.one(V::Sqrt, unsigned_zero);
         let is_least = self.with_constant(V::EqualFloat, a, f64::NEG_INFINITY.to_bits());

@@ -76,7 +76,7 @@ impl CodePlan {
         planner.plan
     }
 
-    /// Returns whether no step follows one that writes a result.
+    /// Returns whether only the last step writes results.
     pub(super) fn writes_results_last(&self) -> bool {
         let writes = |step: &CodeStep| matches!(step, CodeStep::Segment(segment) if !segment.results.is_empty());
         !self.steps.iter().rev().skip(1).any(writes)
@@ -88,7 +88,7 @@ pub(super) fn constant(formula: &TypedFormula, register: Register) -> Option<u64
     if let Operation::Constant(bits) = operation(formula, register) { Some(bits) } else { None }
 }
 
-/// Returns whether the interpreter's loop computes `register`, because vector instructions cannot.
+/// Returns whether `register` has no vector instructions, and so is computed by one of the interpreter's kernels.
 fn is_kernel(formula: &TypedFormula, register: Register, checks: Checks) -> bool {
     use BinaryOperation as B;
     match operation(formula, register) {
@@ -99,7 +99,7 @@ fn is_kernel(formula: &TypedFormula, register: Register, checks: Checks) -> bool
             constant(formula, places) != Some(0)
         }
         Operation::Unary(UnaryOperation::Math(_), _) | Operation::Binary(B::Math(_), ..) => true,
-        // No kernel of speculative code can fail.
+        // Speculative code compiles the fallible operations below inline, so that its kernels never fail.
         _ if checks == Checks::Speculative => false,
         Operation::Binary(B::ShiftLeft | B::ShiftRight, _, by) => !matches!(constant(formula, by), Some(0..64)),
         Operation::Binary(B::MulInt, ..) => checks == Checks::Checked,
@@ -178,7 +178,7 @@ fn time(level: usize, is_kernel: bool) -> usize {
 
 impl<'a> Planner<'a> {
     fn new(formula: &'a TypedFormula, options: &CodeOptions, kernels: &'a [bool], schedule: &'a [usize]) -> Self {
-        // A kernel reads slices of 64-bit values, so a segment converts any other array into a slot.
+        // Kernels read only slices of 64-bit values, so an input in another format is first converted into a slot.
         let is_converted = |operation| match operation {
             Operation::Input(index) => {
                 options.formats.get(index as usize).is_some_and(|own| own.stride != 0 && !own.is_slice())

@@ -7,14 +7,14 @@ use crate::lanes::{CONVERSION_OFFSET, FLOAT_DIVISION_BITS};
 use quipu_ir::{BinaryOperation as B, Operation, Register, UnaryOperation as U};
 use quipu_kernel::math::TWO_63;
 
-/// Ints of this many bits, sign included, are converted and divided as floats.
+/// The maximum width in bits, including the sign, of an int that is converted and divided with float arithmetic.
 const SMALL_BITS: u32 = FLOAT_DIVISION_BITS + 1;
-/// A product of ints cannot overflow if that of their floats is below this, despite three roundings.
+/// An int product cannot overflow if its float estimate is below this bound, which allows for three rounding errors.
 const PRODUCT_MAX: f64 = TWO_63 * (1.0 - 8.0 * f64::EPSILON);
 const TWO_32: f64 = (1_u64 << 32) as f64;
 
 impl Translator<'_> {
-    /// Returns the value of `operation`, or `None` if it gains nothing from small operands.
+    /// Emits a fast path for small operands, and returns its node. Returns `None` if `operation` has no such path.
     pub(super) fn speculate(&mut self, operation: Operation, has_large_ints: bool) -> Option<usize> {
         Some(match operation {
             Operation::Unary(U::IntToFloat, a) => self.nearest_float(a),
@@ -74,7 +74,7 @@ impl Translator<'_> {
             let estimate = self.two(V::MulFloat, x, y);
             self.fail_unless_below(estimate, PRODUCT_MAX);
         } else if self.is_checked {
-            // A factor that is known to be short, such as a constant, leaves the remaining bits to the other.
+            // The factors may have 64 bits in total, so a narrow one, such as a constant, lets the other be wider.
             let bits = self.bits(short).min(32);
             self.bounded(short, bits);
             self.bounded(long, 64 - bits);
@@ -83,7 +83,7 @@ impl Translator<'_> {
     }
 
     fn divisor(&mut self, register: Register) -> usize {
-        // One bit is left for the error of the estimate in `large_division`.
+        // Reserve one bit, because the residual in `large_division` may slightly exceed the divisor.
         self.bounded(register, SMALL_BITS - 1);
         let divisor = self.nearest_float(register);
         if self.is_checked {
@@ -100,8 +100,8 @@ impl Translator<'_> {
         if is_quotient { self.small_to_int(quotient) } else { self.remainder(dividend, divisor, quotient) }
     }
 
-    /// Estimates the quotient with floats. That leaves a rest of at most the divisor plus 2^12 in magnitude, whose
-    /// division is exact.
+    /// Divides a 64-bit dividend by estimating the quotient with floats, and then correcting it. The estimate's
+    /// residual is at most the divisor plus 2^12 in magnitude, which is small enough to divide exactly as a float.
     fn large_division(&mut self, is_quotient: bool, a: Register, b: Register) -> usize {
         let (dividend, divisor) = (self.nearest_float(a), self.divisor(b));
         let quotient = self.two(V::DivFloat, dividend, divisor);
@@ -112,7 +112,7 @@ impl Translator<'_> {
         let multiple = self.wrapping_product(estimate, b);
         let rest = self.two(V::SubInt, a, multiple);
         let rest = self.exact_float(rest);
-        // The total is truncated, so the correction is rounded down for a positive quotient, and up for a negative one.
+        // Int division rounds toward zero, so round the correction down if the quotient is positive, and otherwise up.
         let sign = self.with_constant(V::And, quotient, SIGN);
         let correction = self.two(V::DivFloat, rest, divisor);
         let correction = self.two(V::Xor, correction, sign);
@@ -125,7 +125,7 @@ impl Translator<'_> {
         self.two(V::AddInt, estimate, correction)
     }
 
-    /// Takes small whole floats, and returns an int.
+    /// Returns `dividend - quotient * divisor` as an int. The arguments must be floats with small integer values.
     fn remainder(&mut self, dividend: usize, divisor: usize, quotient: usize) -> usize {
         let multiple = self.two(V::MulFloat, quotient, divisor);
         let rest = self.two(V::SubFloat, dividend, multiple);
@@ -153,7 +153,7 @@ impl Translator<'_> {
 
     /// Rounds a float of up to 2^63 in magnitude to an int, modulo 2^64.
     fn nearest_int(&mut self, float: usize) -> usize {
-        // The sum is rounded to a multiple of 2^32, and its lowest bits count those multiples.
+        // Adding `offset` rounds the float to a multiple of 2^32, and leaves its upper half in the low mantissa bits.
         let offset = (CONVERSION_OFFSET * TWO_32).to_bits();
         let shifted = self.with_constant(V::AddFloat, float, offset);
         let high = self.with_constant(V::SubFloat, shifted, offset);

@@ -1,4 +1,4 @@
-//! Runs compiled code as the inner loop over a short axis, with little work between two calls.
+//! Calls compiled code once per stretch (a run of rows along a grid's short inner axes), with little overhead per call.
 
 use super::{Compiled, PASS_ROWS, Scratch};
 use multiversion::multiversion;
@@ -6,13 +6,13 @@ use smallvec::SmallVec;
 
 /// Divides the rows of a call into stretches of equal length.
 pub(crate) struct Stretches<'a> {
-    /// The rows of the call, and of one stretch.
+    /// `rows` is the total number of rows, and `len` is the number of rows per stretch.
     pub rows: usize,
     pub len: usize,
     /// The position of the first row in its stretch.
     pub offset: usize,
-    /// Marks the inputs that follow the stretches. A uniform one then has a value for each stretch, and any other has
-    /// the values of one stretch, which repeat.
+    /// For each input, whether it is indexed by stretch. If so, a uniform input holds one value per stretch, and any
+    /// other input holds the values of a single stretch, which every stretch reuses.
     pub inputs: &'a [bool],
 }
 
@@ -23,7 +23,7 @@ impl Compiled {
     }
 }
 
-/// Returns the lanes in the order that begins with lane `first`, modulo their number.
+/// Returns `lanes` rotated left by `first % PASS_ROWS`.
 #[inline(always)]
 pub(crate) fn rotated(lanes: &[f64; PASS_ROWS], first: usize) -> [f64; PASS_ROWS] {
     let mut rotated = *lanes;
@@ -33,7 +33,7 @@ pub(crate) fn rotated(lanes: &[f64; PASS_ROWS], first: usize) -> [f64; PASS_ROWS
     rotated
 }
 
-/// Does [`Compiled::run`] into `outs`, or [`Compiled::sum`] into `lanes`, for code that is one loop.
+/// Like [`Compiled::run`] or [`Compiled::sum`], but calls the code once per stretch. The code must have no kernels.
 #[multiversion(targets("x86_64+avx2"))]
 pub(crate) fn run_stretches(
     compiled: &Compiled,
@@ -43,7 +43,7 @@ pub(crate) fn run_stretches(
     lanes: &mut [f64; PASS_ROWS],
     stretches: &Stretches<'_>,
 ) -> bool {
-    /// The window that begins at index n selects the last n lanes.
+    /// When flattened, the `PASS_ROWS` entries starting at index n are a mask for the last n lanes.
     static LAST_LANES: [[u64; PASS_ROWS]; 2] = [[0; PASS_ROWS], [u64::MAX; PASS_ROWS]];
     let (&Stretches { rows: all, len, mut offset, inputs: follows }, sums) = (stretches, compiled.options.sums);
     let uniform = &compiled.options.uniform;
@@ -53,7 +53,7 @@ pub(crate) fn run_stretches(
     );
     assert_eq!(outs.len(), if sums { 0 } else { compiled.results }, "wrong number of result columns");
     let mut table = SmallVec::<[u64; 32]>::new();
-    // The uniform inputs and the columns whose entries change with each stretch.
+    // The table entries to update for each stretch: uniform values (`changing`) and column addresses (`advancing`).
     let (mut changing, mut advancing) = (SmallVec::<[usize; 16]>::new(), SmallVec::<[usize; 16]>::new());
     for (index, input) in inputs.iter().enumerate() {
         let values = if uniform[index] { input } else { &input[..if follows[index] { len } else { all }] };
@@ -68,7 +68,7 @@ pub(crate) fn run_stretches(
     table.extend(outs.iter_mut().map(|out| out[..all].as_mut_ptr().expose_provenance() as u64));
     table.resize(compiled.inputs + compiled.results, 0);
     let (table, changing, advancing) = (&mut table[..], &changing[..], &advancing[..]);
-    // Each column's address is that of the current stretch, although the first one may begin before the column.
+    // Point each address at the start of the first stretch, which is `offset` rows before the start of the column.
     advancing.iter().for_each(|index| table[*index] = table[*index].wrapping_sub((offset * size_of::<u64>()) as u64));
     scratch.prepare(compiled);
     let (mut done, mut stretch, mut next_lanes) = (0, 0, *lanes);
@@ -76,8 +76,9 @@ pub(crate) fn run_stretches(
         let rows = (len - offset).min(all - done);
         let (end, tail) = (offset + rows, if sums { rows % PASS_ROWS } else { 0 });
         changing.iter().for_each(|index| table[*index] = inputs[*index][stretch]);
-        // SAFETY: the code has no slots, and is called only for rows from `offset` to `end`. Those are within a stretch,
-        // and are the rows from `done` on of the advancing columns, which have `all` rows. Results are borrowed mutably.
+        // SAFETY: the code has no slots, and is called only for rows in `offset..end`. That range is within one
+        // stretch. In an advancing column it maps to `done..done + rows`, which is within the column's `all` rows.
+        // Results are borrowed mutably.
         #[allow(unsafe_code, reason = "machine code is called by address")]
         let call =
             |scratch: &mut Scratch, rows| unsafe { compiled.code.call(0, table, rows, scratch.frame.rows_mut()) };
@@ -100,7 +101,8 @@ pub(crate) fn run_stretches(
             }
         }
         if tail > 0 {
-            // The frame's last lanes hold the results of the last rows. The next stretch begins in the lane after them.
+            // The frame's last `tail` lanes hold the results of the leftover rows. Rotate the sums to line up with
+            // them, which also puts the sum for the next stretch's first row in lane 0.
             next_lanes = rotated(&next_lanes, tail);
             let (results, masks) = (*scratch.sums(), &LAST_LANES.as_flattened()[tail..][..PASS_ROWS]);
             for lane in 0..PASS_ROWS {

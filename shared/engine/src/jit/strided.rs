@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::slice::from_raw_parts;
 use std::sync::OnceLock;
 
-/// After a run with large ints, this many runs skip the code for small ones.
+/// After the code for small ints fails, this many runs go directly to the code for large ints.
 const LARGE_RUNS: u32 = 32;
 
 /// A formula that is compiled for arrays. It assumes that divisors and the ints in conversions are below 2^49,
@@ -32,11 +32,11 @@ pub struct StridedScratch {
 }
 
 impl StridedCode {
-    /// The least number of rows of a run.
+    /// The minimum number of rows that [`Self::run`] accepts.
     pub const ROWS_MIN: usize = PASS_ROWS;
 
-    /// Compiles a formula of numbers and booleans. `formats` has its inputs and then its results, each of a kind that
-    /// matches its type. Returns `None` if the JIT does not support the formula, a format or the processor.
+    /// Compiles a formula of numbers and booleans. `formats` describes the inputs and then the results, and must match
+    /// their types. Returns `None` if the JIT does not support the formula, a format or the processor.
     pub fn new(formula: &TypedFormula, formats: &[ElementFormat]) -> Option<Self> {
         let (inputs, results) = formats.split_at(formula.inputs().len());
         assert_eq!(results.len(), formula.results().len(), "wrong number of formats");
@@ -50,7 +50,7 @@ impl StridedCode {
         Some(Self { formula: formula.clone(), small, large: OnceLock::new() })
     }
 
-    /// Returns whether the result may replace an input. No run then fails, so the input is not needed again.
+    /// Returns whether the result may overwrite an input. The code must be infallible, since a retry needs the input.
     pub fn can_overwrite_input(&self) -> bool {
         let results = &self.small.options.formats[self.small.inputs..];
         !self.small.code.can_fail
@@ -67,7 +67,7 @@ impl StridedCode {
     /// anything else, and overlap nothing, except that with [`Self::can_overwrite_input`] the result may overlap
     /// contiguous inputs of its element size that do not start before it.
     pub unsafe fn run(&self, scratch: &mut StridedScratch, arrays: &[*mut u8], rows: usize) -> bool {
-        // SAFETY: both variants have the caller's formats. `large` runs only if no input is overwritten.
+        // SAFETY: both variants use the caller's formats. `large` runs only if no input is overwritten.
         let mut run = |code: &Compiled| unsafe { code.run_strided(&mut scratch.buffers, arrays, rows) };
         if (scratch.large_runs == 0 || !self.small.code.can_fail) && run(&self.small) {
             return true;
@@ -89,7 +89,7 @@ impl Compiled {
         if rows > self.chunk_rows {
             let slices = arrays.iter().zip(formats).filter(|(_, format)| format.is_contiguous());
             let later = slices.map(|(array, format)| {
-                // SAFETY: the elements are contiguous, and the slices end before any is written.
+                // SAFETY: the elements are contiguous, and the slices are dropped before any array is written.
                 let all = unsafe { from_raw_parts(*array, rows * format.bytes) };
                 &all[self.chunk_rows * format.bytes..]
             });
@@ -103,7 +103,7 @@ impl Compiled {
             unsafe { self.strided_chunks(scratch, arrays, 0..rows) };
             return !scratch.has_failed();
         }
-        // The last iteration overlaps the one before it, so it runs first, into a buffer.
+        // The last iteration rereads inputs that the previous one overwrites, so run it first, into a buffer.
         let (mut last, first) = ([0_u64; PASS_ROWS], rows - PASS_ROWS);
         let (last, mut redirected) = (last.as_mut_ptr().cast::<u8>(), SmallVec::<[_; 16]>::from_slice(arrays));
         redirected[result] = last.wrapping_sub(first * bytes);
@@ -117,12 +117,12 @@ impl Compiled {
     }
 
     /// # Safety
-    /// As for [`StridedCode::run`], for the elements of `rows`.
+    /// The requirements of [`StridedCode::run`] must hold for the elements in `rows`.
     unsafe fn strided_chunks(&self, scratch: &mut Scratch, arrays: &[*mut u8], rows: Range<usize>) {
         let formats = &self.options.formats;
         for rows in self.chunk_ranges(rows) {
             let start = |index: usize| arrays[index].wrapping_offset(rows.start.cast_signed() * formats[index].stride);
-            // SAFETY: the array has this element.
+            // SAFETY: the caller guarantees that each array has at least one element.
             let value =
                 |index: usize| formats[index].widen(unsafe { from_raw_parts(arrays[index], formats[index].bytes) });
             scratch.table.clear();
@@ -136,7 +136,7 @@ impl Compiled {
                 // result is written while a kernel runs.
                 _ => Lanes::Each(unsafe { from_raw_parts(start(index).cast(), rows.len()) }),
             };
-            // SAFETY: the table has the value or the first row of each array.
+            // SAFETY: for each array, the table holds its uniform value or the address of the chunk's first row.
             unsafe { self.steps(scratch, rows.len(), &input) };
         }
     }

@@ -8,15 +8,14 @@ use super::operations::VectorNode;
 use super::vector::{FAILURE_VECTOR, SUM_VECTORS, VectorAddress, VectorInstruction, VectorLoop, VectorOperation};
 use std::collections::BTreeMap;
 
-/// Longer segments interleave at most four vectors, so that their loop fits in the instruction cache.
+/// A segment with more nodes than this interleaves at most four vectors, so that it fits in the instruction cache.
 const WIDE_NODES_MAX: usize = 256;
-/// A rough model of a processor: the cycles until a result is available, the instructions that start in one cycle, and
-/// how many later instructions can run early.
+/// A rough processor model: the instruction latency, the issue width, and the size of the out-of-order window.
 const LATENCY_CYCLES: f64 = 3.0;
 const INSTRUCTIONS_PER_CYCLE: f64 = 4.0;
 const LOOKAHEAD_INSTRUCTIONS: f64 = 64.0;
 
-/// Returns the loops that run one after the other. The last takes [`SUM_VECTORS`] vectors per iteration.
+/// Returns a segment's loops in execution order, widest first. The last handles [`SUM_VECTORS`] vectors per iteration.
 pub(super) fn vector_loops(nodes: &[VectorNode]) -> Vec<VectorLoop> {
     let latency = LATENCY_CYCLES * longest_chain(nodes) as f64;
     let (mut loops, mut least_cycles) = (Vec::new(), f64::INFINITY);
@@ -46,7 +45,7 @@ fn longest_chain(nodes: &[VectorNode]) -> usize {
     lengths.into_iter().max().unwrap_or(0)
 }
 
-/// Repeats `nodes` for `vectors` vectors, of which each `width` are interleaved.
+/// Unrolls `nodes` over `vectors` vectors, interleaving the instructions of `width` vectors at a time.
 fn interleave(nodes: &[VectorNode], vectors: usize, width: usize) -> Vec<VectorInstruction<usize>> {
     let mut body = VirtualBody::default();
     let mut registers = vec![0; vectors * nodes.len()];

@@ -10,7 +10,7 @@ pub(super) const VECTOR_BYTES: usize = VECTOR_ROWS * size_of::<u64>();
 
 /// The frame is the working memory of compiled code. It starts with this many vectors for the lanes of a sum.
 pub(super) const SUM_VECTORS: usize = SUM_LANES / VECTOR_ROWS;
-/// The vector of the frame in which a sign bit is set if a row has failed. Spilled registers follow it.
+/// The index of the frame vector whose sign bits record failed rows. Spilled registers are stored after it.
 pub(super) const FAILURE_VECTOR: usize = SUM_VECTORS;
 
 /// An operation on each lane. A comparison gives a mask, in which all bits of a lane are set or clear.
@@ -25,13 +25,13 @@ pub(super) enum VectorOperation {
     Ceil,
     Trunc,
     RoundEven,
-    /// False if an operand is NaN, like the next two.
+    /// All three float comparisons are false if an operand is NaN.
     EqualFloat,
     LessFloat,
     LessEqualFloat,
     AddInt,
     SubInt,
-    /// The unsigned and the signed product of the operands' lower 32 bits.
+    /// Multiplies the operands' lower 32 bits as unsigned ints. `MulSignedHalves` treats them as signed.
     MulHalves,
     MulSignedHalves,
     EqualInt,
@@ -39,10 +39,10 @@ pub(super) enum VectorOperation {
     And,
     Or,
     Xor,
-    /// Logical shifts by the second operand. From 64, the result is arbitrary.
+    /// Logical shifts by the second operand. For a count of 64 or more, the result is arbitrary.
     ShiftLeft,
     ShiftRight,
-    /// The second operand where the mask in the first is set, and the third elsewhere.
+    /// Takes the operands `[mask, yes, no]`, and selects `yes` in the lanes where `mask` is set and `no` elsewhere.
     Blend,
 }
 
@@ -65,7 +65,7 @@ pub(super) enum VectorAddress {
 pub(super) enum VectorInstruction<R> {
     Load(R, VectorAddress),
     Store(VectorAddress, R),
-    /// The target, the operation and its operands. An operation of fewer than three repeats its last operand.
+    /// The target register, the operation and its operands. Unused operand positions repeat the last operand.
     Apply(R, VectorOperation, [R; 3]),
 }
 

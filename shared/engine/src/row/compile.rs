@@ -46,7 +46,7 @@ impl RowProgram {
     fn routine(&mut self, typed: &TypedFormula, nulls: Option<&TypedFormula>) -> Option<Routine> {
         let mut builder = RoutineBuilder { program: self, steps: Vec::new(), known: HashMap::new() };
         let results = builder.append(typed)?;
-        // The steps of the null flag run after those of the value, so a row that would fail in them has already failed.
+        // Compute the null flag after the value. Its steps add no failures, since such a row has already failed.
         let null = match nulls {
             Some(nulls) => Some(builder.append(nulls)?[0]),
             None => None,
@@ -56,7 +56,7 @@ impl RowProgram {
         Some(Routine { steps: builder.steps, result, mixed, null })
     }
 
-    /// Adds a register. The bits 0 are a valid value of every type, so the first decimal is always zero.
+    /// Adds a register. `decimals[0]` is reserved and holds zero, so that 0 is a valid register value for every type.
     fn add_register(&mut self, ty: RegisterType) -> Register {
         let mut bits = 0;
         if ty == RegisterType::Decimal {
@@ -69,7 +69,7 @@ impl RowProgram {
 
     fn set_constant(&mut self, typed: &TypedFormula, TypedRegister { register, ty }: TypedRegister, bits: u64) {
         let own = &mut self.bits[register as usize];
-        // The placeholder of a null has the index 0, even if the formula has no constant of its type.
+        // The index may be out of range: a null is lowered to constant 0, even if no constant of its type exists.
         match ty {
             RegisterType::Text => {
                 *own = push_text(&mut self.text, typed.texts().get(bits as usize).map_or("", String::as_str));
@@ -120,7 +120,7 @@ impl RowProgram {
     }
 }
 
-/// What a register of a routine holds.
+/// Identifies the computation whose value a register holds, so that common subexpressions share a register.
 #[derive(PartialEq, Eq, Hash)]
 enum Computed {
     Instruction(Instruction),
@@ -134,7 +134,7 @@ struct RoutineBuilder<'p> {
 }
 
 impl RoutineBuilder<'_> {
-    /// Appends the steps of `typed` that are not yet known. Returns the registers of its results.
+    /// Appends the steps of `typed`, reusing values that are already computed. Returns the registers of its results.
     fn append(&mut self, typed: &TypedFormula) -> Option<Vec<Register>> {
         let mut targets = Vec::with_capacity(typed.instructions().len());
         for instruction in typed.instructions() {
@@ -143,7 +143,7 @@ impl RoutineBuilder<'_> {
         Some(typed.results().iter().map(|result| targets[*result as usize]).collect())
     }
 
-    /// Returns the register of an instruction. `targets` has those of the instructions before it.
+    /// Returns an instruction's register, emitting a step if needed. `targets` maps earlier instructions to registers.
     fn register_of(
         &mut self,
         typed: &TypedFormula,

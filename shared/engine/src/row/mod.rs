@@ -1,8 +1,8 @@
 //! A scalar interpreter of the intermediate representation, for low-latency evaluation of a single row.
 //!
-//! Every register has 64 bits. That of a string holds its span in a buffer, and that of a decimal its index in a list,
-//! so `Select` works on all types. [`compile`] builds a program, and [`wide`] runs its steps on strings and decimals.
-//! The interpreter only detects that a row fails; the tree-walking evaluator then gives the row's outcome.
+//! Every register has 64 bits. A string is stored as a span of a buffer, and a decimal as an index into a list, so
+//! `Select` works on all types. [`compile`] builds a program, and [`wide`] runs its steps on strings and decimals. The
+//! interpreter only detects that a row fails; the tree-walking evaluator then gives the row's outcome.
 
 mod compile;
 #[cfg(test)]
@@ -83,7 +83,7 @@ struct Routine {
     /// Each step, with the register that it writes.
     steps: Vec<(RowStep, Register)>,
     result: TypedRegister,
-    /// If the result is an int in some rows, the registers of that int and of the flag that selects it.
+    /// For a result that is an int in only some rows, the registers `[int, is_int]`.
     mixed: Option<[Register; 2]>,
     /// The register of the result's null flag, if the result can be null.
     null: Option<Register>,
@@ -101,8 +101,8 @@ enum RowStep {
 }
 
 impl RowProgram {
-    /// Bounds the time of a row: the program fails if a string is longer than `text_bytes`, or if a call needs more
-    /// than `call_fuel`.
+    /// Limits the evaluation time per row: the program fails if a string is longer than `text_bytes`, or if a call
+    /// needs more than `call_fuel`.
     #[must_use]
     pub fn bounded(self, text_bytes: usize, call_fuel: u64) -> Self {
         let text_bytes_max = self.text_bytes_max.map(|max| max.min(text_bytes));
@@ -133,7 +133,7 @@ impl RowProgram {
         }
     }
 
-    /// Starts a row. Each of [`Self::reads`] must then be [set](Self::set).
+    /// Starts a new row. The caller must then call [`Self::set`] for each column in [`Self::reads`].
     #[inline]
     pub fn begin(&self, registers: &mut RowRegisters) {
         registers.text.truncate(self.text.len());
@@ -274,7 +274,7 @@ fn push_text(buffer: &mut String, text: &str) -> u64 {
     span_from(start, buffer)
 }
 
-/// Returns the span from `start` to the end of `buffer`, as a register holds it.
+/// Returns the span from `start` to the end of `buffer`, packed as `start << 32 | end`.
 #[inline]
 fn span_from(start: usize, buffer: &str) -> u64 {
     (start as u64) << 32 | buffer.len() as u64

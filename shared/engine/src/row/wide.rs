@@ -30,7 +30,7 @@ pub(super) enum RowCallee {
     StartsWith,
     EndsWith,
     Len,
-    /// A conversion of letter case: of ASCII in place, and of any other string.
+    /// A case conversion. The first function converts ASCII in place, and the second converts any other string.
     Case(fn(&mut str), fn(&str) -> String),
     Like(LikePattern),
     /// Any other function, by its index among the program's `bodies`.
@@ -107,7 +107,7 @@ impl RowRegisters {
     }
 
     fn call_body(&mut self, body: usize, arguments: &[TypedRegister]) -> Option<Scalar> {
-        // Move the call sites out, so that the arguments can borrow the registers.
+        // Move `bodies` out of `self`, so that it can be mutated while the arguments borrow the registers.
         let mut bodies = std::mem::take(&mut self.bodies);
         for (index, argument) in arguments.iter().enumerate() {
             bodies[body].set(index, self.value(*argument));

@@ -116,8 +116,8 @@ impl Mixture {
         self.indexes.iter().copied().filter(|index| self.is_mixed(*index))
     }
 
-    /// Returns whether a variable's latent values depend on other variables. Those of the first variable of a
-    /// correlated group are just the normal quantiles of its own random words.
+    /// Returns whether a variable's latent values depend on other variables. For the first variable of a correlated
+    /// group, they are just the normal quantiles of its own random words.
     pub(super) fn is_mixed(&self, index: usize) -> bool {
         self.indexes.binary_search(&index).is_ok_and(|at| self.factor[at][..at].iter().any(|part| *part != 0.0))
     }
@@ -164,7 +164,7 @@ pub(super) fn words_of_scores(scores: &[f64], out: &mut [u64]) {
     }
 }
 
-/// Returns p 2^64 rounded down, for p in [0, 1). Unlike a cast, these shifts vectorise with AVX2.
+/// Returns `floor(p * 2^64)` for `p` in [0, 1). Uses shifts, because a cast does not vectorise with AVX2.
 #[inline(always)]
 fn fixed_point(p: f64) -> u64 {
     let significand = (p.to_bits() << 11) | (1 << 63);

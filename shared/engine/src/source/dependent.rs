@@ -11,8 +11,8 @@ use quipu_spec::job::{ColumnType, DependentDistribution, Draw, DrawFamily, Scala
 
 /// Cumulative probabilities are cached once this many consecutive rows have had the same distribution parameters.
 const REPEATS_MIN: usize = 32;
-/// The estimated nanoseconds per draw if the quantile function has a closed form, for a count, and if it must be
-/// computed numerically.
+/// Estimated nanoseconds per draw, in order: a closed-form quantile, a Poisson or binomial count, and a quantile that
+/// is computed numerically.
 const CLOSED_FORM_NS: f64 = 15.0;
 const COUNT_NS: f64 = 30.0;
 const INVERSION_NS: f64 = 300.0;
@@ -74,7 +74,7 @@ impl DependentSampler {
         Ok(sampler)
     }
 
-    /// Returns the draw `name` with literal parameters, if all parameters are constant.
+    /// Returns an equivalent draw called `name` with literal parameters, or `None` if a parameter or bound varies.
     pub fn fixed(&self, name: &str) -> Option<Draw> {
         let bounds = usize::from(self.has_bounds[0]) + usize::from(self.has_bounds[1]);
         let (parameters, limits) = self.constants.split_at(self.constants.len() - bounds);

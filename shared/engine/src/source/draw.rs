@@ -41,10 +41,11 @@ fn known_names() -> impl Iterator<Item = &'static str> {
     KNOWN.split(' ').filter_map(|known| known.split('(').next())
 }
 
-/// Splits a formula around one distribution, such as `5 + 2 * student(9)`, into the distribution and [`Draw::formula`].
+/// Splits a formula that contains one distribution, such as `5 + 2 * student(9)`, into that distribution and
+/// [`Draw::formula`].
 fn split_transform<'t>(variable: &str, text: &'t str) -> Result<(&'t str, Option<String>), String> {
     let mut sites = call_sites(text, &FormulaLimits::CEILING);
-    // With one argument, `gamma` is the function.
+    // With one argument, `gamma` is the gamma function, not the gamma distribution.
     let has_one_argument =
         |text| call(text).is_some_and(|(_, all)| split_with_blanks(all).is_ok_and(|all| all.len() == 1));
     sites.retain(|site| match site.name.as_str() {
@@ -81,7 +82,7 @@ fn truncation(text: &str) -> Result<(&str, [Option<&str>; 2]), String> {
     }
 }
 
-/// Returns the distribution of `variable`, with its bounds if they are fixed.
+/// Parses the distribution of `variable`. Also returns its bounds, if all parameters and bounds are literals.
 fn parse_distribution(variable: &str, text: &str) -> Result<(Distribution, [Option<f64>; 2]), String> {
     let (text, bounds) = truncation(text)?;
     let (name, arguments) = call(text).ok_or_else(|| format!("{text:?} is not a distribution; known are {KNOWN}"))?;

@@ -1,4 +1,4 @@
-//! Empirical distributions. A job is compiled without its lookups, so each shard binds their values before it draws.
+//! Empirical distributions. Lookup tables are unavailable when a job is compiled, so each shard supplies the values.
 
 use parking_lot::Mutex;
 use quipu_kernel::budget::Charge;
@@ -12,7 +12,7 @@ pub struct EmpiricalValues {
 }
 
 impl EmpiricalValues {
-    /// Sorts `values`, whose memory `charge` covers. Returns `None` if there are none.
+    /// Sorts `values`, or returns `None` if it is empty. `charge` accounts for its memory.
     pub fn new(mut values: Vec<f64>, charge: Charge) -> Option<Self> {
         values.sort_unstable_by(f64::total_cmp);
         (!values.is_empty()).then_some(Self { sorted: values, _charge: charge })
@@ -39,7 +39,8 @@ impl EmpiricalColumn {
         Arc::new(Self { lookup: lookup.into(), column: column.into(), values: Mutex::default() })
     }
 
-    /// Supplies the column's values, unless another shard has. The caller must keep the result while it draws.
+    /// Sets the column's values, unless another shard has already set them, and returns the values in use. The column
+    /// keeps only a weak reference, so the caller must hold the result while it draws.
     #[must_use]
     pub fn bind(&self, values: Arc<EmpiricalValues>) -> Arc<EmpiricalValues> {
         let mut bound = self.values.lock();

@@ -1,5 +1,5 @@
-//! Indexed draws, such as `z[252]`. Each element is a variable with its own stream and dimension, but is computed only
-//! when a formula reads it, from the counter in the draw's column.
+//! Indexed draws, such as `z[252]`. Each element has its own random stream and sampling dimension. The draw's column
+//! holds only each row's generator counter, from which an element is computed when a formula reads it.
 
 use super::philox::Stream;
 use super::sample::Sampler;
@@ -10,13 +10,14 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::Column;
 use std::cell::RefCell;
 
-/// The maximum number of elements in all indexed draws of a job. Each takes up to 2 KiB of the job's program.
+/// The maximum number of elements in all indexed draws of a job. Each adds up to 2 KiB to the compiled job.
 pub(super) const ELEMENTS_MAX: usize = 20_000;
-/// Counters are generated as one range if it has at most this many for each that is wanted.
+/// The requested counters are generated as one contiguous range only if the range's length is at most `GAP_MAX` times
+/// the number of counters.
 const GAP_MAX: u64 = 64;
 
 thread_local! {
-    /// The random words of a range of counters, and those of the wanted counters.
+    /// Scratch buffers for random words: one for a whole range of counters, and one for the requested counters.
     static WORDS: RefCell<[Vec<u64>; 2]> = RefCell::default();
 }
 
@@ -54,7 +55,7 @@ impl IndexedValues for DrawElements {
 }
 
 impl DrawElements {
-    /// Writes the element of the `wanted` counters among `len` from `first` on, or of all of them.
+    /// Writes element `index` for each counter in `first..first + len`, or only for the `wanted` counters if given.
     fn fill_range(&self, index: usize, (first, len): (u64, usize), wanted: Option<&[u64]>, out: &mut [u64]) {
         let (stream, spread) = &self.elements[index];
         let pick = |all: &[u64], out: &mut [u64]| match wanted {
@@ -64,7 +65,7 @@ impl DrawElements {
             None => out.copy_from_slice(all),
         };
         if self.sampler.inverts_words() {
-            // Inversion costs more than a word does, so only the wanted words are inverted.
+            // Generate words for the whole range, which is cheap, but compute quantiles only for the wanted words.
             return WORDS.with_borrow_mut(|[all, picked]| {
                 all.resize(len, 0);
                 spread.words(first, all);

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(super) const PROBABILITY_MIN: f64 = SPACING_53 / 2.0;
 /// The maximum size of an integer range that a random fraction with 53 bits can be mapped onto.
 const SPAN_MAX: u64 = 1 << 53;
-/// The widths `hi - lo` of a triangular or PERT distribution for which squaring the width is far from overflow and
-/// underflow.
+/// The range of widths (`hi - lo`) of a triangular or PERT distribution that can be squared with no risk of overflow
+/// or underflow.
 const WIDTHS: std::ops::Range<f64> = 1e-140..1e140;
 /// The cache covers the counts within `CACHED_SIGMAS` standard deviations plus `CACHED_MARGIN` of the mean.
 const CACHED_SIGMAS: f64 = 7.0;
@@ -148,7 +148,7 @@ impl Inversion {
             Method::Rescaled { below, kept, bounds } => (rescaled(word, below, kept), bounds),
             Method::Literal(_) => return None,
         };
-        // Adding -0 changes no float.
+        // The default offset is -0, because adding +0 would turn a quantile of -0 into +0.
         let standard = |family, arguments| DeferredDraw { family, arguments, offset: -0.0, scale: 1.0, bounds };
         Some(match self.distribution {
             D::Pert(lo, mode, hi) => {

@@ -65,7 +65,7 @@ pub trait RowSource: Send + Sync {
     /// Fills `block` with `len` rows from `first_row` on, reusing its buffers. The rows must be within
     /// [`RowSource::rows`].
     fn fill(&self, first_row: u64, len: usize, block: &mut Block);
-    /// If the rows are those of a grid, returns it, with the number of its axes that are the first columns.
+    /// If the rows form a grid, returns the grid and the number of leading columns that are its axes.
     fn sweep(&self) -> Option<(&SweepSource, usize)> {
         None
     }

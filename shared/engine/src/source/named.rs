@@ -5,7 +5,7 @@ use quipu_kernel::math::{DistributionFamily, DistributionFunction, Function1};
 use quipu_spec::job::{DrawFamily, Scalar};
 use std::f64::consts::{EULER_GAMMA, PI};
 
-/// The least and greatest shape that is searched for.
+/// The range in which `find_shape` searches for a shape parameter.
 const SHAPES: [f64; 2] = [0.05, 1e6];
 
 /// Invalid names or values of named parameters.
@@ -27,7 +27,7 @@ pub enum NamedParameterError {
 pub struct NamedParameters {
     family: DrawFamily,
     given: Given,
-    /// Whether the values are in the opposite order: the deviation or the higher percentile first.
+    /// Whether the standard deviation precedes the mean, or the higher percentile precedes the lower one.
     is_reversed: bool,
 }
 
@@ -35,7 +35,7 @@ pub struct NamedParameters {
 enum Given {
     Mean,
     Moments,
-    /// Two ascending probabilities.
+    /// The probabilities of the two percentiles, in ascending order.
     Percentiles([f64; 2]),
 }
 
@@ -83,7 +83,7 @@ impl NamedParameters {
     /// Interprets the `names` of a distribution's parameters.
     ///
     /// # Errors
-    /// The family cannot be given by these names.
+    /// If the family does not accept this combination of names.
     pub fn new(family: DrawFamily, names: &[String]) -> Result<Self, NamedParameterError> {
         let probability =
             |name: &str| Some(name.strip_prefix('p')?.parse::<f64>().ok()? / 100.0).filter(|p| 0.0 < *p && *p < 1.0);
@@ -108,7 +108,7 @@ impl NamedParameters {
         }
     }
 
-    /// Replaces the values of the named parameters by as many positional ones.
+    /// Converts `values` in place from the named parameters to the family's positional parameters.
     ///
     /// # Errors
     /// A value is not a finite number, or no distribution of the family has these values.
@@ -174,7 +174,7 @@ fn from_moments(family: DrawFamily, mean: f64, sd: f64) -> Option<[f64; 2]> {
 
 fn from_percentiles(family: DrawFamily, at: [f64; 2], values: [f64; 2]) -> Option<[f64; 2]> {
     use DrawFamily as F;
-    // Returns the location and scale that take the quantiles of a standard distribution to the given values.
+    // Returns the location and scale that map the quantiles of a standard distribution to the given values.
     let line = |[u, v]: [f64; 2], [x, y]: [f64; 2]| {
         let scale = (y - x) / (v - u);
         [x - scale * u, scale]
@@ -202,7 +202,7 @@ fn from_percentiles(family: DrawFamily, at: [f64; 2], values: [f64; 2]) -> Optio
     })
 }
 
-/// Returns the shape at which the decreasing function `spread` has the value `wanted`, by bisecting the floats.
+/// Returns the shape at which the decreasing function `spread` equals `wanted`, by bisection on float bit patterns.
 fn find_shape(wanted: f64, spread: &dyn Fn(f64) -> f64) -> Option<f64> {
     let [mut low, mut high] = SHAPES.map(f64::to_bits);
     while high - low > 1 {

@@ -66,7 +66,7 @@ impl OddsTable {
         }
     }
 
-    /// Returns the polynomial that covers a tail, and its argument.
+    /// Returns the polynomial whose interval contains `tail`, and the point in [-1, 1) at which to evaluate it.
     #[inline(always)]
     fn locate(&self, tail: Tail) -> Option<(&Polynomial, f64)> {
         let bits = tail.p.to_bits();
@@ -96,7 +96,7 @@ impl OddsTable {
     }
 }
 
-/// Evaluates several polynomials side by side, since each step of one waits for the step before.
+/// Evaluates several polynomials in lockstep, to hide the latency of each one's chain of dependent operations.
 #[inline(always)]
 fn interpolate<const N: usize>(points: [(&Polynomial, f64); N]) -> [f64; N] {
     let mut sums = [0.0; N];
@@ -112,7 +112,7 @@ fn interpolate<const N: usize>(points: [(&Polynomial, f64); N]) -> [f64; N] {
 mod tests {
     use super::{LogOdds, OCTAVES, OddsTable, PARTS, Tail};
 
-    /// Checks the ends of the polynomials and points between their nodes, for a wide range of shapes.
+    /// Checks the ends of each polynomial's interval and points between its nodes, for a wide range of shapes.
     #[test]
     fn quantile_tables_have_the_documented_accuracy() {
         let gammas = [0.05, 0.2, 0.5, 1.0, 30.0, 1e4, 1e9].map(LogOdds::gamma);

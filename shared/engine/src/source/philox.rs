@@ -58,7 +58,7 @@ impl Stream {
 /// The number of counters that are processed together.
 const LANES: usize = 64;
 
-/// The four words of each counter between two groups of rounds, aligned to the widest vector.
+/// The intermediate Philox state of `LANES` counters, as one array per word. It is aligned for the widest vector.
 #[repr(align(64))]
 struct LaneStates([[u64; LANES]; 4]);
 
@@ -68,7 +68,7 @@ struct LaneStates([[u64; LANES]; 4]);
 fn write_pairs(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]]) {
     let LaneStates([a, b, c, d]) = &mut LaneStates([[0; LANES]; 4]);
     let mut first = counter;
-    // The processor overlaps the iterations of three short loops, but not those of one loop with all ten rounds.
+    // Split the ten rounds into three loops, because the processor overlaps iterations only if they are short.
     for pairs in pairs.chunks_mut(LANES) {
         let len = pairs.len().min(LANES);
         for l in 0..len {

@@ -31,8 +31,8 @@ impl Tail {
         Self { p: normal::Probability::tail(word), above: word >> 63 == 1 }
     }
 
-    /// Returns `lower` for a lower tail and `upper` for an upper one. A branch would be mispredicted for half of all
-    /// draws.
+    /// Returns `lower` for a lower tail and `upper` for an upper one. Uses indexing, because a branch would be
+    /// mispredicted for half of all draws.
     #[inline(always)]
     pub(super) fn pick<T: Copy>(self, lower: T, upper: T) -> T {
         [lower, upper][usize::from(self.above)]
@@ -308,10 +308,10 @@ impl Quantile {
         }
     }
 
-    /// Like [`Self::over`], at the probabilities of random words.
+    /// Like [`Self::over`], but takes random words and converts them to probabilities.
     pub(super) fn over_words(&self, words: &[u64], out: &mut [f64]) {
         if let Self::LogNormal { mean, sd } = self {
-            // Words vectorise better than tails.
+            // Skip the conversion to `Tail`, because the kernel vectorises better on raw words.
             normal::quantiles(words, out, *mean, *sd);
             return apply(Function1::Exp, out);
         }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-/// Consecutive ranges of a sample's rows, whose sizes differ by at most 1.
+/// A partition of a sample's rows into consecutive ranges (replicates), whose sizes differ by at most 1.
 #[derive(Clone, Copy, Debug)]
 pub struct Replicates {
     rows: u64,
@@ -16,15 +16,15 @@ pub struct ReplicateRun {
     pub replicate: u64,
     /// The position of the first row in its replicate.
     pub first_point: u64,
-    /// The positions of the rows among those that were asked for.
+    /// The offsets of this run's rows, relative to the `first_row` that was passed to [`Replicates::runs`].
     pub offsets: Range<usize>,
 }
 
 impl Replicates {
-    /// The maximum number of replicates. Its product with a row number fits 64 bits.
+    /// The maximum number of replicates. It is small enough that multiplying it by a row number cannot overflow.
     pub const COUNT_MAX: u64 = 1_024;
 
-    /// Divides `rows` rows. Returns `None` unless there are 2 to [`Self::COUNT_MAX`] replicates, each with a row.
+    /// Splits `rows` into `count` replicates. Returns `None` unless `count` is in `2..=COUNT_MAX` and at most `rows`.
     pub fn new(rows: u64, count: u64) -> Option<Self> {
         (2..=Self::COUNT_MAX.min(rows)).contains(&count).then_some(Self { rows, count })
     }
@@ -47,8 +47,8 @@ impl Replicates {
         self.rows as f64 / self.size(replicate) as f64
     }
 
-    /// Cuts `len` rows from `first_row` on at the ends of replicates. After the sample's last row, the replicates repeat,
-    /// as they do at each point of a sweep.
+    /// Splits the `len` rows starting at `first_row` at replicate boundaries. Row numbers wrap around after the
+    /// sample's last row, because a sweep repeats the sample at each grid point.
     pub fn runs(self, first_row: u64, len: usize) -> impl Iterator<Item = ReplicateRun> {
         let mut end = 0;
         std::iter::from_fn(move || {

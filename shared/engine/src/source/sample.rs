@@ -1,18 +1,17 @@
 //! Samples: random draws.
 //!
 //! Draw i of a variable is a pure function of the seed, the variable's name and i. It is a monotonic function of one
-//! 64-bit word ([`Spread`]):
-//! - `uniform(a,b)`: a + (b - a) * u with the upper 53 bits as u in [0, 1); a value that rounds up to b becomes the
-//!   float below b.
-//! - `normal(mean,sd)`: mean + sd * z, where z is the normal quantile of (k + 1/2) / 2^52 with the upper 52 bits as k.
-//! - `exponential(rate)`: -ln(u) / rate with 1 - k / 2^53 as u in (0, 1].
-//! - `bernoulli(p)`: 1 - (k + 1) / 2^53 < p.
-//! - `integer(lo,hi)` and `choice`: the high half of word * n (128 bits), where n is the number of values; the few words
-//!   that would make some values likelier than others are replaced by those of the draw's next attempts (Lemire 2019),
-//!   so there is no bias at all.
-//! - all others: the quantile of (k + 1/2) / 2^52, as for `normal` ([`Quantile`]).
+//! random 64-bit word ([`Spread`]). Below, k52 and k53 are the word's upper 52 and 53 bits, read as integers.
+//! - `uniform(a,b)`: a + (b - a) * u, where u = k53 / 2^53 is in [0, 1). A value that rounds up to b is replaced by the
+//!   largest float below b.
+//! - `normal(mean,sd)`: mean + sd * z, where z is the normal quantile of (k52 + 1/2) / 2^52.
+//! - `exponential(rate)`: -ln(u) / rate, where u = 1 - k53 / 2^53 is in (0, 1].
+//! - `bernoulli(p)`: true if 1 - (k53 + 1) / 2^53 < p.
+//! - `integer(lo,hi)` and `choice`: the high half of the 128-bit product word * n, where n is the number of values. A
+//!   word that would bias the result is rejected, and the draw is retried with a new word (Lemire 2019).
+//! - all others: the distribution's quantile of (k52 + 1/2) / 2^52 ([`Quantile`]).
 //!
-//! For a distribution whose parameters are formulas, the source yields the variates of a
+//! For a distribution whose parameters are formulas, the source yields the random inputs of a
 //! [`DependentSampler`](super::DependentSampler): standard normal floats, or the words themselves as ints.
 
 use super::correlation::{Mixture, words_of_scores};
@@ -53,7 +52,7 @@ pub struct SampleSource {
     mixture: Mixture,
     rows: u64,
     replicates: Option<Replicates>,
-    /// The counter of the draws in row 0.
+    /// The random generator's counter for row 0. It is nonzero only in the sample that [`Self::second`] returns.
     first_counter: u64,
 }
 
@@ -192,7 +191,7 @@ impl Sampler {
         matches!(self, Self::Uniform { .. } | Self::Normal { .. } | Self::Float(..))
     }
 
-    /// Converts random words to floats.
+    /// Converts random words to float draws by inverse transform sampling.
     pub(super) fn invert(&self, words: &[u64], out: &mut [f64]) {
         for (words, out) in words.chunks(CHUNK).zip(out.chunks_mut(CHUNK)) {
             match self {
@@ -254,7 +253,8 @@ impl SampleSource {
         Ok(source.spread(SampleMethod::Random))
     }
 
-    /// Makes each replicate a design of its own. It takes effect in [`Self::spread`].
+    /// Sets the replicates, each of which gets its own Latin hypercube or Sobol sequence. Call this before
+    /// [`Self::spread`], which builds them.
     #[must_use]
     pub fn replicated(self, replicates: Option<Replicates>) -> Self {
         Self { replicates, ..self }
@@ -281,7 +281,7 @@ impl SampleSource {
     }
 
     /// Like [`Self::new`], but `counts` names the draws that are indexed, with their numbers of elements. The column of
-    /// such a draw holds the counter from which [`Self::elements`] computes them.
+    /// such a draw holds the counter from which [`Self::elements`] computes its elements.
     ///
     /// # Errors
     /// As [`Self::new`], and for too many elements or a distribution that cannot be indexed.
@@ -396,7 +396,7 @@ impl RowSource for SampleSource {
                 continue;
             }
             let is_mixed = self.mixture.is_mixed(draw.rank);
-            // A mixed variable's scores are rounded to words first, and skipping that would change its draws.
+            // Skip this fast path for a mixed variable: its seeded draws depend on rounding its scores to words.
             if !is_mixed
                 && let (Sampler::Float(Quantile::LogNormal { mean, sd }, None), Some(scores)) = (&draw.sampler, scores)
             {

@@ -11,7 +11,7 @@ use quipu_spec::job::SampleMethod;
 /// The attempt number of the random words that initialise a Latin hypercube's permutation or a Sobol sequence's
 /// scrambling. Draws never use this attempt number.
 const SETUP: u32 = u32::MAX;
-/// The number of setup words that are reserved for each design of a variable.
+/// The number of setup words that are reserved for each Latin hypercube or Sobol scrambling of a variable.
 const SETUP_WORDS: u64 = 128;
 /// The first counter of the second sample of a sensitivity analysis.
 pub(super) const SECOND_SAMPLE: u64 = 1 << 62;
@@ -33,14 +33,15 @@ impl Spread {
             SampleMethod::Latin => streams.iter().map(|stream| Self::Latin(Latin::new(*stream, rows))).collect(),
             SampleMethod::Sobol => {
                 let scrambled = |(stream, directions): (&Stream, _)| Self::Sobol(Sobol::new(stream, directions).into());
-                // Only the elements of indexed draws can outnumber the dimensions.
+                // Streams beyond the last Sobol dimension are pseudo-random. Only indexed draws can have that many.
                 let padding = streams.iter().skip(super::DRAWS_MAX).copied().map(Self::Random);
                 streams.iter().zip(dimensions()).map(scrambled).chain(padding).collect()
             }
         }
     }
 
-    /// Like [`Self::for_streams`], with an independent design in each replicate, and others from [`SECOND_SAMPLE`] on.
+    /// Like [`Self::for_streams`], but each replicate gets an independent Latin hypercube or Sobol scrambling. So does
+    /// each replicate of the second sample, whose counters start at [`SECOND_SAMPLE`].
     pub(super) fn for_replicates(method: SampleMethod, replicates: Replicates, streams: &[Stream]) -> Vec<Self> {
         let directions = match method {
             SampleMethod::Random => return streams.iter().copied().map(Self::Random).collect(),
@@ -70,7 +71,7 @@ impl Spread {
 pub(super) struct ReplicatedDesign {
     stream: Stream,
     replicates: Replicates,
-    /// The Sobol dimensions of the first and the second sample. A sample without one has a Latin hypercube.
+    /// The Sobol dimension for the first and for the second sample. `None` selects a Latin hypercube instead.
     sequences: [Option<Sobol>; 2],
 }
 
@@ -92,12 +93,12 @@ impl ReplicatedDesign {
     }
 }
 
-/// Flips each bit by a hash of the more significant bits, which approximates Owen's nested scrambling. The errors of
+/// XORs each bit with a hash of the more significant bits, which approximates Owen's nested scrambling. The errors of
 /// replicates are then close to normal, whereas a linear scrambling alone gives them heavy tails.
 #[multiversion::multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn scramble_nested(words: &mut [u64], keys: [u64; 8]) {
     for word in words {
-        // Sums and products carry only towards the high bits, so the bits are reversed meanwhile.
+        // Hash the bits in reverse order, because carries propagate upwards and each bit must depend on higher bits.
         let mut x = word.reverse_bits();
         for [summand, factor] in keys.as_chunks::<2>().0 {
             x = x.wrapping_add(*summand);
@@ -129,7 +130,7 @@ impl Latin {
         Self::from_setup(stream, rows, 0)
     }
 
-    /// Creates the hypercube whose permutation is keyed by the setup words from number `setup` on.
+    /// Creates a Latin hypercube. Its permutation keys are random words of attempt [`SETUP`], from index `setup` on.
     fn from_setup(stream: Stream, rows: u64, setup: u64) -> Self {
         let intervals = rows.max(2);
         let key = |round: usize| [0, 1].map(|part| stream.word(setup + 2 * round as u64 + part, SETUP));
@@ -141,7 +142,7 @@ impl Latin {
         self.stratify(first, out);
     }
 
-    /// Moves the random words of the rows from `first` on into their intervals.
+    /// Scales each random word in `out` into the interval that is assigned to its row. `out[0]` is row `first`.
     fn stratify(&self, first: u64, out: &mut [u64]) {
         // Intervals start at rounded multiples of 2^64 / `intervals`. The last one ends at 2^64, which wraps to 0.
         let start = |interval: u64| (u128::from(interval).wrapping_mul(self.width) >> 64) as u64;

@@ -10,7 +10,7 @@ use quipu_spec::block::{Block, Column};
 use quipu_spec::job::{Axis, ColumnType};
 use std::sync::{Arc, OnceLock};
 
-/// The longest axis whose points are tabulated.
+/// The maximum length of an axis whose points are cached in `last_points`.
 const TABLE_POINTS_MAX: u64 = 1 << 17;
 
 /// The points of a sweep.
@@ -20,11 +20,11 @@ pub struct SweepSource {
     types: Vec<ColumnType>,
     walks: Vec<Walk>,
     rows: u64,
-    /// The points of the axis that varies fastest, if each takes a division and is needed many times.
+    /// A cache of the fastest-varying axis's points. Used only if they need a division and are read several times.
     last_points: Option<OnceLock<Vec<f64>>>,
 }
 
-/// An axis, with its position in a grid.
+/// The points of an axis, and its stride in a grid.
 #[derive(Clone, Debug)]
 pub(crate) struct Walk {
     points: Arc<Points>,
@@ -137,7 +137,7 @@ fn write_ints(out: &mut [i64], first: i64, step: i64) {
 }
 
 impl Walk {
-    /// Returns the same axis in a grid whose later axes have `stride` points together.
+    /// Returns a copy of this axis with another stride, for use in a subgrid.
     pub(crate) fn with_stride(&self, stride: u64) -> Self {
         Self { stride, ..self.clone() }
     }
@@ -148,7 +148,7 @@ impl Walk {
         std::mem::take(floats(&mut column))
     }
 
-    /// Makes `column` this axis's values in `len` rows from `first_row` on.
+    /// Fills `column` with this axis's values for the `len` rows starting at `first_row`.
     pub(crate) fn fill_column(&self, first_row: u64, len: usize, column: &mut Column) {
         match &self.points.kind {
             PointsKind::Ints { start, step } => {

@@ -108,7 +108,7 @@ impl TypedFormula {
             // that the engine would not count, so this formula is not lowered.
             return untyped("it has strings, assignments and try");
         }
-        // The engine counts no fuel for constants in loops, and gives all fuel to a formula's other strings.
+        // The engine counts no fuel for constants in loops, so a formula's other strings get the whole fuel limit.
         let has_texts = lowerer.effects.has_texts || lowerer.builder.has_tests();
         if lowerer.loops.fuel > if has_texts { 0 } else { formula.fuel_max() / 2 } {
             return untyped("the strings and tuples in its loops may exceed fuel_max");

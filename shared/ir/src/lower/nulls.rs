@@ -73,8 +73,8 @@ impl Lowerer<'_> {
         Ok(Term { register: null.unwrap_or(never), null: None })
     }
 
-    /// Returns the null flag of a value that has none. The value may still be null in a row that a loop defers, so the
-    /// alternative for that case must stay, and contribute to the result type.
+    /// Returns an always-false null flag, for a value that has no null flag. In a formula with loops, the flag is not
+    /// constant-folded: a deferred row may still be null, so the null branch must contribute to the result type.
     fn absent_flag(&mut self) -> Lowered<Register> {
         if self.formula.names().has_loops { self.unfolded_false() } else { self.constant(0, RegisterType::Boolean) }
     }

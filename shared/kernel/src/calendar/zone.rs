@@ -16,7 +16,7 @@ const ERA: i64 = ERA_DAYS * MICROSECONDS_PER_DAY;
 /// The largest fixed offset, in either direction.
 const OFFSET_MINUTES_MAX: i64 = 18 * 60;
 
-/// A time zone, as an index into the sorted list of all named zones, which the fixed offsets follow.
+/// A time zone, as an index into a list of all named zones in sorted order, followed by the fixed offsets.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Zone(u16);
 

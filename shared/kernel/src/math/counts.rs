@@ -13,7 +13,7 @@ pub(super) const EXPANDED_COUNT_MIN: f64 = 5.0;
 pub(super) const SCORE_MAX: f64 = 4.5;
 /// The distance from a step, in counts, that covers the rounding errors of the CDF in that range.
 const COUNT_MARGIN: f64 = 1e-4;
-/// Probabilities are summed from 0 for means below this one.
+/// For a mean below this bound, the quantile is found by summing the probabilities of 0, 1, 2, ..
 pub(super) const SUMMED_MEAN_MAX: f64 = 128.0;
 /// The distance from a step, as a probability, that covers the rounding errors of the sums and of the CDF. Those are
 /// below 1e-12.

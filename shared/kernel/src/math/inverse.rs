@@ -95,7 +95,7 @@ pub(super) fn acos(x: f64) -> f64 {
     canonicalize_nan(sum.hi + (sum.lo + (turns * FRAC_PI_2_REST + flip_sign(double * rest, flip))))
 }
 
-/// Returns the angle in [0, pi/2] whose tangent is a / b, for a and b >= 0 with normal inverses.
+/// Returns the angle in [0, pi/2] whose tangent is a / b, for a, b >= 0 whose reciprocals are normal floats.
 #[inline(always)]
 fn angle(a: f64, b: f64) -> Pair {
     let (low, high) = (a <= TAN_PI_8 * b, a >= TAN_3_PI_8 * b);

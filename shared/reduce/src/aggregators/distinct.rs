@@ -64,7 +64,7 @@ impl SeenValues {
         }
     }
 
-    /// Ensures capacity for `more` hashes, unless the values turn out to need the registers.
+    /// Ensures capacity for `more` hashes, unless deduplication switches the state to HyperLogLog registers.
     fn reserve(&mut self, more: usize) {
         if self.hashes.len() + more > self.hashes.capacity() {
             self.settle();
@@ -75,7 +75,7 @@ impl SeenValues {
         }
     }
 
-    /// Removes duplicates, and begins the registers if too many hashes remain.
+    /// Removes duplicates, and switches to HyperLogLog registers if too many hashes remain.
     fn settle(&mut self) {
         sort_words(&mut self.hashes);
         // Unlike `Vec::dedup`, this loop has no unpredictable branch.

@@ -335,7 +335,7 @@ impl ProductSum {
     /// [`Self::set`] stores the result. Returns `None` if the addition would have to change an exponent.
     #[inline(always)]
     pub(super) fn with_square(&self, x: Numeric) -> Option<[i128; 2]> {
-        // Without the least int, both halves of a square fit in 64 bits.
+        // Except for `i64::MIN`, both halves of a square fit in 64 bits.
         let (units, exponent) = term(x).filter(|(units, _)| *units != i64::MIN)?;
         let square = i128::from(units).wrapping_mul(units.into());
         let plus = |half: &ExactSum, units: i128, exponent: i32| {

@@ -299,7 +299,7 @@ impl Aggregator for RankedAggregator {
     }
 
     fn add_all(&self, state: &mut RankedRows, column: &Column) -> bool {
-        // A block is done if all its rows lose.
+        // Skip a block in which no row ranks above the worst kept row.
         match (state.worst, column) {
             (Threshold::Float(worst), Column::Float(all)) => {
                 let (least, greatest, has_nan) = crate::kernels::bounds(all, crate::lanes::Dense);

@@ -46,7 +46,7 @@ struct AggregatorStates<L: Aggregator> {
     /// its rows are summarised in `totals`.
     states: Vec<L::State>,
     totals: Totals,
-    /// While one of these two is set, it has all rows, and `states` is empty.
+    /// While `leaders` or `log` is set, it holds all rows, and `states` is empty.
     leaders: Option<Leaders>,
     log: Option<WordLog>,
     heap_bytes: usize,

@@ -18,7 +18,7 @@ const MASKS: [u128; TEXT_BYTES_MAX + 1] = {
     masks
 };
 
-/// A string, padded with bytes that UTF-8 does not have, and its group.
+/// A string and its group number. The string is padded with bytes that never occur in UTF-8.
 type Slot = ([u8; 16], u32);
 
 #[derive(Clone, Debug, Default)]

@@ -8,7 +8,7 @@ use multiversion::multiversion;
 const ONES: u64 = u64::from_le_bytes([1; 8]);
 /// The number of cells that are parsed together.
 const LANES: usize = 32;
-/// The maximum length of a cell that is parsed in words.
+/// The maximum length of a cell that this parser handles: two 64-bit words.
 const BYTES_MAX: u64 = 16;
 
 /// Digits with at most one point.
@@ -25,7 +25,7 @@ struct Digits {
 }
 
 impl Digits {
-    /// Parses a word in which each byte is a character XOR `0`.
+    /// Parses eight characters packed into `word`. Each byte has been XORed with `b'0'`, so digits are 0 to 9.
     #[inline(always)]
     fn from_word(word: u64, allows_point: bool) -> Self {
         // 1 in each byte that is not a digit.
@@ -153,7 +153,7 @@ impl Number for i64 {
 
 #[inline(always)]
 fn extend<T: Number>(values: &mut Vec<T>, bytes: &[u8], cells: &[Field]) {
-    // The first cell goes alone, so that a run of invalid cells does not cost a whole set of lanes for each.
+    // Parse the first cell alone, so that a run of invalid cells does not cost a whole set of lanes for each.
     let Some(first) = cells.first().and_then(|cell| super::parse(bytes, *cell, T::parse)) else { return };
     values.push(first);
     let (mut words, mut parsed) = (CellWords::default(), [T::default(); LANES]);

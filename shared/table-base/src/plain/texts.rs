@@ -21,7 +21,7 @@ static FIRST_BYTES: [TextKey; KEY_BYTES] = {
 };
 /// The size of the hash table. It is sparse, because a collision costs a branch misprediction.
 const SLOTS: usize = 2048;
-/// The code in an empty slot, and so the maximum size of a dictionary.
+/// The code that marks an empty slot. Valid codes are smaller, so this is also the maximum size of a dictionary.
 const VACANT: u8 = u8::MAX;
 
 /// A hash table from the texts of one block's dictionary to their codes.

@@ -136,7 +136,7 @@ impl<'s> SpellingSearch<'s> {
         });
     }
 
-    /// Returns a warning for each column that has the same value with two different texts.
+    /// Returns a warning for each column in which two different texts parse to the same value.
     pub fn finish(self) -> Vec<TableWarning> {
         self.warnings
     }

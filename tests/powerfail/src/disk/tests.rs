@@ -163,8 +163,8 @@ fn unlink_is_durable_after_directory_sync() {
     assert_eq!(found(&disk), []);
 }
 
-/// Every page of a torn file is the old one, the new one, or a hole. Over many seeds all of these occur, and a torn
-/// rename has exactly one of its two outcomes.
+/// After a torn write, each page holds its old data, its new data, or a hole, and the file has either its old or its
+/// new name. Over many seeds, every combination occurs.
 #[test]
 fn torn_cut_keeps_any_unsynced_subset() {
     const PAGES: u64 = 4;
@@ -186,6 +186,6 @@ fn torn_cut_keeps_any_unsynced_subset() {
         outcomes.insert((name.clone(), pages));
     }
     let kept_of_two = 4;
-    // Either of the two new pages may survive: none, the first, the last behind a hole, or both.
+    // There are 2 possible names, 4 subsets of the two overwritten pages, and 4 subsets of the two appended pages.
     assert_eq!(outcomes.len(), 2 * kept_of_two * 4, "{outcomes:?}");
 }

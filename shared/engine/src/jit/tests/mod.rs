@@ -63,7 +63,7 @@ fn expected(formula: &TypedFormula, inputs: &[Vec<u64>], row: usize) -> Option<u
 }
 
 /// Compares a run over `rows` random rows with the scalar definitions. Then replaces the inputs of failing rows and
-/// runs again, when both the checked and the unchecked code must succeed.
+/// runs again. In that run, both the checked and the unchecked code must succeed.
 fn compare(text: &str, formula: &TypedFormula, code: &[Compiled; 2], generator: &mut Generator, rows: usize) {
     let mut scratch = Scratch::default();
     let mut inputs: Vec<Vec<u64>> =

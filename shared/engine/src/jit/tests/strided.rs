@@ -12,7 +12,7 @@ use quipu_ir::{RegisterType, TypedFormula};
 
 const INT64: ElementFormat = ElementFormat { kind: Signed, bytes: 8, stride: 8 };
 
-/// Elements, with a pattern between and around them.
+/// A strided array whose gaps and margins hold a sentinel pattern, to detect stray writes.
 #[derive(Debug, PartialEq)]
 struct TestArray {
     words: Vec<u64>,
@@ -21,7 +21,7 @@ struct TestArray {
 }
 
 impl TestArray {
-    /// Stores `values`, which are rounded or truncated.
+    /// Creates an array of `values`, rounding or truncating each to fit `format`.
     fn new(format: ElementFormat, values: &[u64]) -> Self {
         let first = (values.len() * format.stride.unsigned_abs() + 64).next_multiple_of(8);
         let mut array = Self { words: vec![0xa5a5_a5a5_a5a5_a5a5; first / 4], first, format };
@@ -58,7 +58,7 @@ fn random_format(generator: &mut Generator, ty: RegisterType) -> ElementFormat {
     ElementFormat { kind, bytes, stride: generator.one_of(&[size, size, size, 0, -size, 2 * size, 8, 13, -72]) }
 }
 
-/// Runs `code`, and returns whether it succeeds. Its results must then be those of the scalar definitions.
+/// Runs `code`, and returns whether it succeeded. If so, asserts that the results match the scalar reference.
 fn succeeds(
     formula: &TypedFormula,
     code: &StridedCode,
@@ -157,7 +157,7 @@ fn result_overwrites_its_input() {
         assert!(code.can_overwrite_input());
         let inputs = [Vec::from_iter((0..rows).map(|row| (row as f64).to_bits()))];
         let mut array = TestArray::new(format, &inputs[0]);
-        // SAFETY: the result has exactly the elements of the input.
+        // SAFETY: the result aliases the input exactly, which `can_overwrite_input` allows.
         assert!(unsafe { code.run(&mut StridedScratch::default(), &[array.start(); 2], rows) });
         let wanted = Vec::from_iter((0..rows).map(|row| expected(&formula, &inputs, row).unwrap()));
         assert_eq!(array, TestArray::new(format, &wanted));

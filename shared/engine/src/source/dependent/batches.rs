@@ -1,4 +1,4 @@
-//! Draws for many rows at once, bit-identical to those of [`Inversion::draw`](super::Inversion::draw).
+//! Computes draws for many rows at once. The results are bit-identical to [`Inversion::draw`](super::Inversion::draw).
 
 use super::{BlockDraws, DependentSampler, Variate};
 use crate::source::inversion::PROBABILITY_MIN;
@@ -28,7 +28,7 @@ impl Numbers<'_> {
 }
 
 impl DependentSampler {
-    /// Draws for most of `rows` if the family has a vector kernel. Returns the other rows, in order.
+    /// Computes draws with the family's vector kernel, if any. Returns the rows that still need a draw, in order.
     pub(super) fn draw_batches(
         &self,
         variates: &Column,
@@ -41,7 +41,7 @@ impl DependentSampler {
         let (mut open, mut values) = (Vec::new(), [0.0; STRIP_ROWS]);
         for batch in rows.chunks(STRIP_ROWS) {
             let values = &mut values[..batch.len()];
-            // Each arm writes NaN for the rows that it leaves open.
+            // Each arm writes NaN for the rows that it does not compute.
             match (self.family, numbers.as_deref(), variates) {
                 (F::Normal, Some(&[mean, sd]), Column::Float(scores)) => {
                     normals(F::Normal, [mean, sd], scores, batch, values);
@@ -97,7 +97,7 @@ impl DependentSampler {
         (self.has_bounds == [false; 2]).then_some(numbers)
     }
 
-    /// Validates and truncates row by row, and computes the quantiles together.
+    /// Builds each row's distribution, then computes the quantiles in one batch. Adds unresolved rows to `open`.
     fn draw_deferred(
         &self,
         words: &[i64],
@@ -128,7 +128,7 @@ impl DependentSampler {
     }
 }
 
-/// With a constant `family`, this compiles to a few comparisons.
+/// Returns whether `parameters` are valid. When inlined with a constant `family`, this is only a few comparisons.
 #[inline(always)]
 fn is_valid(family: DrawFamily, parameters: &[DrawNumber]) -> bool {
     matches!(&with_parameters(family, parameters), Ok(distribution) if check(distribution).is_ok())
@@ -154,12 +154,12 @@ fn quantiles<const N: usize>(
     let least = if family == DrawFamily::Student { PROBABILITY_MIN } else { 0.0 };
     let (mut arguments, mut invalid) = (Vec::with_capacity(rows.len()), Vec::new());
     for (at, row) in rows.iter().enumerate() {
-        // A kernel with one parameter ignores the second.
+        // If `N` is 1, `b` repeats `a`, and the kernel ignores it.
         let (a, b) = (parameters[0].at(*row), parameters[N - 1].at(*row));
         if is_valid(family, &[a, b][..N]) {
             arguments.push([fraction(words[*row].cast_unsigned()).max(least), a.float(), b.float()]);
         } else {
-            // Every kernel accepts these.
+            // These placeholder arguments are valid for every kernel.
             arguments.push([0.5, 1.0, 1.0]);
             invalid.push(at);
         }
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn batched_draws_and_failures_match_those_of_single_rows() {
         const ROWS: usize = 1500;
-        // Some values of each parameter are invalid.
+        // Each range includes invalid parameter values, so that some rows fail.
         let names = ["a", "p", "n"];
         let parameters = ["a=uniform(-2,40)", "p=uniform(-0.05,1.05)", "n=integer(-5,300)"];
         let distributions = "normal(n,a) lognormal(n,a) poisson(a) poisson(n) binomial(n,p) binomial(a,p) \

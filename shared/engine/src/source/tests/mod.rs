@@ -40,7 +40,7 @@ fn axis_range_with_a_step_excludes_its_end() {
     assert_eq!(points("x=0:10:3"), Column::Int(vec![0, 3, 6, 9]));
     assert_eq!(points("x=5:-5:-5"), Column::Int(vec![5, 0]));
     assert_eq!(points("x=0:1:0.25"), Column::Float(vec![0.0, 0.25, 0.5, 0.75]));
-    // In floats 3 * 0.1 is above 0.3, and 1.0125 + 7 * 0.0125 below 1.1.
+    // Naive float arithmetic would fail these cases: 3 * 0.1 is above 0.3, and 1.0125 + 7 * 0.0125 is below 1.1.
     assert_eq!(points("x=0.0:0.5:0.1"), Column::Float(vec![0.0, 0.1, 0.2, 0.3, 0.4]));
     assert_eq!(points("x=1.0125:1.1:0.0125").len(), 7);
     assert_eq!(points("x=0.3:-0.2:-0.1"), Column::Float(vec![0.3, 0.2, 0.1, 0.0, -0.1]));

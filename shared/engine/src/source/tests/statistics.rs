@@ -211,7 +211,7 @@ fn truncated_discrete_draws_have_the_expected_frequencies() {
     ] {
         assert!(floats(draw, 1).iter().all(|x| (lo..=hi).contains(x)), "{draw}");
     }
-    // Bounds that leave out nothing change nothing.
+    // Bounds that exclude no value must not change the draws.
     assert_eq!(floats("k=truncated(poisson(3),-1,)", 1), floats("k=poisson(3)", 1));
 }
 
@@ -261,7 +261,7 @@ fn normal_draws_have_the_requested_correlations() {
 /// Each variable keeps its distribution, and a greater draw of one makes greater draws of the other likelier.
 #[test]
 fn any_distribution_can_be_correlated() {
-    // Uniform draws have the correlation 6 / pi asin(r / 2), where r is that of the latent normals.
+    // If the latent normals have correlation r, uniform draws have correlation (6 / pi) * asin(r / 2).
     let uniform = 6.0 / std::f64::consts::PI * libm::asin(0.4);
     let e = |x: f64| libm::expm1(x / 4.0);
     for (draw, r) in [
@@ -386,7 +386,7 @@ fn discrete_uniform_draws_are_unbiased() {
 
 #[test]
 fn integer_draws_stay_uniform_under_rejection_sampling() {
-    // 2^63 + 1 values: nearly every other word must be drawn again.
+    // The range has 2^63 + 1 values, so almost half of all random words are rejected.
     let width = 2.0_f64.powi(63);
     check_moments("k=integer(-9223372036854775808,0)", -width / 2.0, width * width / 12.0, 1.8);
     check_shape("k=integer(-9223372036854775808,0)", |x| x / width + 1.0);
@@ -395,7 +395,7 @@ fn integer_draws_stay_uniform_under_rejection_sampling() {
 
 #[test]
 fn rounding_never_puts_a_draw_outside_its_bounds() {
-    // The range from 1 to the next float contains only 1, though most products round up.
+    // This half-open range contains only the float 1, although many draws would round up to its upper bound.
     assert!(floats("u=uniform(1,1.0000000000000002)", 1).iter().all(|x| *x == 1.0));
     assert!(floats("u=uniform(-1,1)", 1).iter().all(|x| (-1.0..1.0).contains(x)));
     assert!(floats("k=integer(5,5)", 1).iter().all(|x| *x == 5.0));

@@ -11,7 +11,7 @@ use crate::math::normal;
 use crate::math::parts::select;
 use crate::math::strip::{FinishedRows, Strip, stage};
 
-/// This many continued fractions are finished faster one at a time.
+/// With at most this many continued fractions left, scalar code finishes them faster.
 const SCALAR_ROWS_MAX: usize = 4;
 
 /// The fields of a `LogOdds` for each row.

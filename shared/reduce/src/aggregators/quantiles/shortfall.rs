@@ -1,6 +1,8 @@
-//! The expected shortfall: the mean of the greatest `n * (1 - p)` values, of which the least may count only in part.
+//! The expected shortfall: the mean of the largest `n * (1 - p)` values. If that count is fractional, the smallest of
+//! these values has a fractional weight.
 //!
-//! The passes are those of an exact quantile. Each also sums the values above its window.
+//! It takes the same passes over the rows as an exact quantile. Each pass also sums the values above the range that it
+//! searches for the quantile.
 
 use super::{BitRange, QuantileAggregator, QuantileState, RankWindow, all_bits, bits_of};
 use crate::ReduceError;
@@ -37,7 +39,7 @@ impl TailSum {
         }
     }
 
-    /// Returns the mean of `mass` values: those in the sum, and otherwise `least`.
+    /// Returns the mean of the summed values, padded with `least` to a total count of `mass`, which may be fractional.
     fn mean(&self, least: f64, mass: f64) -> f64 {
         let (Some(sum), Some(filler), Some(mass)) = (self.sum.total(), Dyadic::finite(least), Dyadic::finite(mass))
         else {
