@@ -129,7 +129,7 @@ mod tests {
     use quipu_spec::job::Reduction;
 
     #[test]
-    fn unstored_state_resets_progress_only_if_a_later_pass_has_begun() {
+    fn take_unstored_resets_progress_only_after_the_first_pass() {
         for (start, rows) in [(None, 9), (Some(Bytes::from_static(b"start")), 0)] {
             let reducers = JobReducers::One(Box::new(ReducerSet::new(&[Reduction::Count], &[], false).unwrap()));
             let mut stored = Recorded::default();

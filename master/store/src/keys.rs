@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn job_of_an_older_client_is_recognized_only_if_it_has_no_row_limit() {
+    fn request_with_a_client_limit_matches_the_same_job_stored_without_one() {
         let limited = |rows| JobSpec { client_limit: Some(rows), ..job("x") };
         assert!(repeats(&limited(2), &job("x")));
         assert!(!repeats(&limited(2), &job("x + 1")));

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refused_workbook_also_has_the_code_of_a_query() {
+    async fn workbook_error_includes_the_equivalent_query_error_code() {
         let cluster = Cluster::embedded(1).await.unwrap();
         let outcome = cluster.run_workbook_in(EXAMPLE, request("input.paths = 'sales.csv'\nset.y = 'z'")).await;
         let error = outcome.err().unwrap();

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn median_of_a_stored_sweep_stays_an_estimate() {
+    fn median_stays_an_estimate_unless_the_spec_sets_exact_quantiles() {
         assert_eq!(as_computed(&sweep("x=0:70000"), &Reduction::Median), Reduction::Median);
     }
 

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn appended_column_must_have_the_same_type_in_formulas() {
+    fn appending_requires_arrow_types_that_map_to_the_same_formula_type() {
         assert!(may_append(&DataType::Date64, &DataType::Date32));
         assert!(may_append(&DataType::Decimal128(3, 2), &DataType::Decimal128(9, 4)));
         assert!(!may_append(&DataType::Int64, &DataType::Float64));

@@ -323,7 +323,7 @@ impl<'a> Case<'a> {
 }
 
 #[test]
-fn end_user_divisions_fail_in_the_same_rows() {
+fn end_user_division_fails_in_the_same_rows_on_every_tier() {
     let (limits, policy) = (FormulaLimits::default(), SymbolPolicy { end_user: true, ..SymbolPolicy::default() });
     let (definitions, block) = (Definitions::from_policy(&policy, &limits, &[]).unwrap(), block(300, false));
     let divisions =
@@ -465,7 +465,7 @@ fn tiers_agree_on_loops() {
 }
 
 #[test]
-fn fallback_for_a_null_loop_counts_towards_the_type() {
+fn replacing_a_null_loop_result_with_an_int_has_type_int_or_float() {
     for text in ["coalesce(solve(a, 0, 1, a - y), 0)", "for(k, 2, x += y); if(is_null(x), 0, x)"] {
         let limits = FormulaLimits::default();
         let plan = Plan::new(&Formula::parse(text, &limits).unwrap(), &columns(), &[], &limits, TierChoice::Auto);
@@ -474,7 +474,7 @@ fn fallback_for_a_null_loop_counts_towards_the_type() {
 }
 
 #[test]
-fn cancelled_run_leaves_a_loop() {
+fn cancellation_interrupts_a_loop() {
     use quipu_kernel::{budget::ByteBudget, control::RunControl, memory::RunMemory};
     let limits = FormulaLimits::CEILING;
     let formula = Formula::parse("for(k, 10000, for(m, 10000, x += 1.0))", &limits).unwrap();
@@ -532,7 +532,7 @@ fn comparison_fails_when_a_string_exceeds_a_limit() {
 }
 
 #[test]
-fn only_the_first_row_errors_get_a_message() {
+fn row_errors_beyond_the_limit_have_no_details() {
     let formula = Formula::parse("1 / i", &FormulaLimits::default()).unwrap();
     let columns = vec![("i".to_string(), ColumnType::Int)];
     let plan = Arc::new(Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Interpreter));

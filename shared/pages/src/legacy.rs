@@ -115,7 +115,7 @@ fn only_old_parquet_mr_omits_dictionary_header_from_chunk_size() {
 }
 
 #[test]
-fn only_known_writers_order_decimals_of_variable_length() {
+fn only_known_writers_are_trusted_to_order_variable_length_decimals() {
     assert!(orders_variable_decimals("parquet-mr version 1.12.0 (build 0)"));
     assert!(!orders_variable_decimals("parquet-mr version 1.8.1"));
     assert!(!orders_variable_decimals("parquet-rs version 53.0.0"));

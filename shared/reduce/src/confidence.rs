@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_of_huge_samples_are_normal() {
+    fn intervals_of_huge_samples_match_the_normal_approximation() {
         for bar in [ErrorBar::for_probability(0.3, 1e14), ErrorBar::for_mean(0.3, 1.0, 1e14)] {
             assert!(((bar.high - 0.3) / bar.stderr - Z).abs() < 1e-5, "{bar:?}");
         }

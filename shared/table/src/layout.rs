@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn header_that_may_be_a_title_or_data_is_reported() {
+    fn ambiguous_header_row_is_reported() {
         for (text, doubt) in [
             ("Sales,,\nregion,qty,n\na,1,2\n", Some(HeaderDoubt::BelowTitle)),
             ("Qty,,\nAnn,x,y\nBob,3,4\n", Some(HeaderDoubt::MayBeTitle(6))),
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn trailing_delimiters_are_ignored_only_if_all_rows_agree() {
+    fn trailing_delimiters_are_ignored_only_if_consistent_across_rows() {
         for (text, width) in [
             ("a,b\n1,2,\n3,4,\n", Some(2)),
             ("a,b,\n1,2\n", Some(2)),

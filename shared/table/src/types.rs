@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn types_are_set_by_variable_or_header() {
+    fn type_override_may_name_a_column_by_variable_or_header() {
         let mut schema = schema(&[("qty", "qty"), ("unit price", "unit_price"), ("x", "x"), ("x", "x_2")]);
         apply_types(&mut schema, " qty=int, unit price = float,x_2=boolean,").unwrap();
         let types: Vec<_> = schema.columns.iter().map(|column| column.ty).collect();

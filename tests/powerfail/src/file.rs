@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_span_pages_with_holes() {
+    fn holes_in_a_sparse_file_read_as_zeros() {
         let (mut contents, mut dirt) = (Contents::default(), DirtyPages::default());
         contents.write(4090, b"over the edge", &mut dirt);
         contents.write(3 * PAGE_BYTES, b"!", &mut dirt);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_bytes_stay_zero_after_growth() {
+    fn extending_a_truncated_file_fills_it_with_zeros() {
         let (mut contents, mut dirt) = (Contents::default(), DirtyPages::default());
         contents.write(0, &[7; 9000], &mut dirt);
         contents.resize(5000, &mut dirt);

@@ -80,7 +80,7 @@ fn repeating_pattern_continues_after_a_dst_gap() {
 }
 
 #[test]
-fn fixed_time_that_dst_repeats_runs_once() {
+fn fixed_time_runs_once_when_dst_repeats_an_hour() {
     // In Paris on 2026-10-25 the time from 02:00 to 03:00 comes twice: at 00:00 and at 01:00 UTC.
     assert_eq!(
         runs("30 2 * * *", "Europe/Paris", "2026-10-24T00:00:00Z", 3),

@@ -44,7 +44,7 @@ fn first_block(files: Vec<FileSlice>, schema: &TableSchema) -> Block {
 }
 
 #[test]
-fn files_of_different_writers_equal_one_file() {
+fn dataset_of_mixed_encodings_reads_like_a_single_file() {
     let (batch, wanted) = (table(13_000), Vec::from_iter(0..12));
     let whole = written(&batch, WriterProperties::default());
     let (schema, whole) = (schema(&whole), open(&whole).without_page_decoder());

@@ -87,7 +87,7 @@ fn compare(text: &str, shape: [u64; 4], tier: TierChoice, bytes: u64) -> bool {
 }
 
 #[test]
-fn hoisting_changes_no_value() {
+fn hoisting_does_not_change_results() {
     for text in [
         "y",
         "(1.0 - x)^2 + 100.0 * (y - x * x)^2",
@@ -106,7 +106,7 @@ fn hoisting_changes_no_value() {
 }
 
 #[test]
-fn hoisting_keeps_failures_nulls_and_mixed_types() {
+fn hoisting_preserves_results_of_fallible_nullable_or_mixed_formulas() {
     for text in [
         "100 / (i - 2) + y",
         "unused = 100 / (i - 4); x * y",
@@ -123,7 +123,7 @@ fn hoisting_keeps_failures_nulls_and_mixed_types() {
 
 #[test]
 #[cfg(feature = "jit")]
-fn sum_is_fused_for_every_shape() {
+fn sum_grid_supports_every_grid_shape() {
     for sweep in SHAPES.map(sweep) {
         let mut engine = engine("x * y", &sweep, TierChoice::Jit, Some(&ByteBudget::new("terms", AMPLE_BYTES)));
         assert!(engine.evaluate_grid(0..1, &mut Values::default()));
@@ -132,7 +132,7 @@ fn sum_is_fused_for_every_shape() {
 }
 
 #[test]
-fn only_terms_of_all_axes_are_computed_for_each_row() {
+fn only_terms_that_depend_on_every_axis_are_computed_per_row() {
     let text = "(erf(w * i) + gamma_cdf(x, 2.0)) * exp(y / 3.0)";
     for shape in [[30, 30, 30, 5000], [30, 30, 30, 30], [100, 100, 1_000_000, 10]] {
         let budget = ByteBudget::new("terms", AMPLE_BYTES);

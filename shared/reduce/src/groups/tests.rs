@@ -387,7 +387,7 @@ fn assert_kernels_match_rows(ty: ColumnType, reductions: &str, blocks: &[Vec<[Sc
 
 proptest! {
     #[test]
-    fn kernels_match_rows_with_nulls_and_ties(
+    fn kernels_match_row_by_row_aggregation_with_nulls_and_ties(
         keys in proptest::sample::select(vec![2, 40]),
         blocks in proptest::collection::vec(
             proptest::collection::vec((proptest::option::of(0..40_i64), proptest::option::of(0..8_usize)), 1..80),
@@ -418,14 +418,14 @@ fn int_blocks(count: i64, row: impl Fn(i64) -> [i64; 2]) -> Vec<Vec<[Scalar; 2]>
 }
 
 #[test]
-fn kernels_match_rows_beyond_the_exact_limits() {
+fn kernels_match_row_by_row_aggregation_beyond_the_exact_limits() {
     // Ascending values displace a row of `top` each, and group 0 needs both sketches.
     let blocks = int_blocks(26, |row| [(row % 50 == 0).into(), row]);
     assert_kernels_match_rows(ColumnType::Int, "median,distinct,top(2)", &blocks, &Vec::from_iter(0..26));
 }
 
 #[test]
-fn kernels_match_rows_over_several_batches_of_floats() {
+fn kernels_match_row_by_row_aggregation_across_float_batches() {
     // Later batches have more groups, and some values are too small for the running totals.
     let mut blocks = int_blocks(18, |row| [row * 7_919 % (20 + row / 1_000), 0]);
     for (row, [_, value]) in blocks.iter_mut().flatten().enumerate() {

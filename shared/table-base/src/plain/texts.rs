@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn only_few_distinct_texts_are_encoded() {
+    fn texts_are_dictionary_encoded_only_below_256_distinct_values() {
         for distinct in [1, 255, 256, 600] {
             let words = Vec::from_iter((0..600).map(|row| format!("{:23}", row % distinct)));
             let texts = read(&words);

@@ -174,7 +174,7 @@ proptest! {
     }
 
     #[test]
-    fn counting_whole_blocks_agrees_with_indexing_short_chunks(
+    fn csv_indexer_state_does_not_depend_on_chunk_size(
         text in "(a{1,70}|[ ,]{1,70}|\n|\r\n|,\"|\"){0,60}",
         stride in proptest::sample::select(vec![1, 2, 8]),
     ) {

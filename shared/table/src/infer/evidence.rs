@@ -507,7 +507,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn evident_point_fits_only_one_number_format(
+        fn unambiguous_decimal_point_matches_only_one_number_format(
             text in r" ?-?(0|[1-9][0-9]{0,4})?\.[0-9]{0,7}(e-?[0-9])? ?",
         ) {
             let text = text.as_bytes();

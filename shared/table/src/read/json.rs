@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn scanner_agrees_with_the_general_parser_after_any_changed_byte() {
+    fn scanner_agrees_with_the_general_parser_on_single_byte_mutations() {
         for valid in [
             r#"{"a":{"b":-10.5e+3,"c":[]},"\u00e9":"x\n\u12aF é","b":[null,{"a":true},{}]}"#,
             r#"{ "a rather long key" : false, "a": [0, 123456789012] , "c": "" }"#,
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn scanner_declines_deep_nesting() {
+    fn scanner_leaves_deeply_nested_records_to_the_general_parser() {
         let deep = format!("{{\"a\":{}{}}}", "[".repeat(300_000), "]".repeat(300_000));
         assert_eq!(compare(deep.as_bytes(), &["a"]), 0);
     }

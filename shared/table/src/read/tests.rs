@@ -360,7 +360,7 @@ proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
 
     #[test]
-    fn csv_columns_agree_with_single_cells(
+    fn reading_a_csv_column_agrees_with_parsing_each_cell(
         regular in r#"((x{0,40}|"y\n"),(|""| |-?[0-9.]{1,9}|"1"|no|2024-02-29( 10:00:00)?|"é,")\r?\n){1,20}"#,
         irregular in r#"(x,"a""b"\n|x,"a"b"\n|[",\n1]){0,5}"#,
         repeats in 1_usize..70,
@@ -376,7 +376,7 @@ proptest! {
     }
 
     #[test]
-    fn json_columns_agree_with_single_values(
+    fn reading_a_json_column_agrees_with_parsing_each_cell(
         values in proptest::collection::vec(
             r#"null|true|Infinity|\[1\]|-?[0-9](\.[0-9])?|"(| |null|1|\\u0031|é|2024-02-29(T10:00:00Z)?)""#,
             0..60,

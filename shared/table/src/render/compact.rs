@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn written_bytes_depend_only_on_values() {
+    fn compacted_arrays_with_equal_values_serialize_identically() {
         let written = |array: &ArrayRef| {
             let batch = compacted(&first_rows(array)).unwrap();
             let mut writer = StreamWriter::try_new(Vec::new(), batch.schema_ref()).unwrap();

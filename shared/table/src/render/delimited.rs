@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn prefilter_misses_no_spreadsheet_formula() {
+    fn csv_injection_prefilter_flags_every_spreadsheet_formula() {
         let alphabet = b"-+=1e,;\t\n\"x";
         for number in 0..alphabet.len().pow(4) {
             let cell: Vec<u8> = (0..4).map(|at| alphabet[number / alphabet.len().pow(at) % alphabet.len()]).collect();

@@ -46,7 +46,7 @@ fn only_synced_bytes_survive() {
 }
 
 #[test]
-fn name_needs_directory_sync_or_journal() {
+fn new_file_survives_without_directory_sync_only_in_journal_mode() {
     for (order, files) in [(Order::Strict, vec![]), (Order::Journal, expected(&[("a", b"kept")]))] {
         let mut disk = disk(order);
         let inode = file(&mut disk, "a");
@@ -92,7 +92,7 @@ fn moved_directory_keeps_its_contents() {
 }
 
 #[test]
-fn journal_commits_name_before_bytes() {
+fn journal_can_persist_a_new_file_without_its_contents() {
     let mut disk = disk(Order::Journal);
     let (empty, other) = (file(&mut disk, "empty"), file(&mut disk, "other"));
     disk.write(empty, 0, b"bytes", NOW).unwrap();
@@ -102,7 +102,7 @@ fn journal_commits_name_before_bytes() {
 }
 
 #[test]
-fn truncation_needs_file_sync_or_journal() {
+fn directory_sync_persists_a_truncation_only_in_journal_mode() {
     for (order, left) in [(Order::Strict, &b"whole"[..]), (Order::Journal, b"wh")] {
         let mut disk = disk(order);
         let inode = file(&mut disk, "a");
@@ -132,7 +132,7 @@ fn power_cut_invalidates_handles() {
 }
 
 #[test]
-fn armed_cut_fails_its_request() {
+fn request_that_triggers_a_scheduled_power_cut_fails() {
     let mut disk = disk(Order::Strict);
     let inode = file(&mut disk, "a");
     disk.sync(ROOT).unwrap();
@@ -166,7 +166,7 @@ fn unlink_is_durable_after_directory_sync() {
 /// After a torn write, each page holds its old data, its new data, or a hole, and the file has either its old or its
 /// new name. Over many seeds, every combination occurs.
 #[test]
-fn torn_cut_keeps_any_unsynced_subset() {
+fn power_cut_with_torn_writes_may_keep_any_subset_of_unsynced_changes() {
     const PAGES: u64 = 4;
     let mut outcomes = BTreeSet::new();
     for seed in 0..2000 {

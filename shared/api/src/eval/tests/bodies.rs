@@ -34,7 +34,7 @@ fn numbers() -> Vec<String> {
 }
 
 #[test]
-fn plain_values_match_serde_json() {
+fn untagged_values_are_parsed_like_serde_json() {
     let edges = "0 -0 -0.0 0.0 1e3 1E+3 -2.5e-320 1e-999 9223372036854775807 9223372036854775808 -9223372036854775808 \
                  -9223372036854775809 18446744073709551617 0.00000000000001 true false null \"\" \"é,]}\"";
     for value in edges.split(' ').map(str::to_owned).chain(numbers()) {
@@ -47,7 +47,7 @@ fn plain_values_match_serde_json() {
 }
 
 #[test]
-fn decimals_keep_their_digits_if_types_follow_the_values() {
+fn decimals_stay_exact_when_types_are_declared_after_the_values() {
     for number in numbers().into_iter().chain(["100.0", "0.00", "0.00000000000001"].map(str::to_owned)) {
         let json = format!(r#"{{"formula":"a","variables":{{"a":{number}}},"types":{{"a":"decimal"}}}}"#);
         let Scalar::Decimal(decimal) = read(json.as_bytes()).unwrap().variables.0[0].1 else { panic!("{number}") };
@@ -57,7 +57,7 @@ fn decimals_keep_their_digits_if_types_follow_the_values() {
 }
 
 #[test]
-fn order_of_members_does_not_matter() {
+fn request_fields_are_accepted_in_any_order() {
     let (long, types) = ("1.000000000000000001", r#""types":{"v.a":"decimal","v-":"decimal"}"#);
     for (formula, value) in [
         ("v", r#"{"date":"2024-02-29"}"#),
@@ -83,7 +83,7 @@ fn order_of_members_does_not_matter() {
 }
 
 #[test]
-fn fast_reader_matches_serde_or_declines_a_mutated_request() {
+fn fast_reader_agrees_with_serde_on_every_mutated_request_it_accepts() {
     for json in [
         r#"{"formula":"a\"é","columns":{"a":[-10.5,2e99,0],"b":[true,null,"x\n"]},"variables":{"c":false}}"#,
         r#"{"variables":{"a":"1.5","b":1.10},"types":{"a":"decimal"},"numbers":"float","cache":true,"formula":"a"}"#,

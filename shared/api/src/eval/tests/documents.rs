@@ -57,7 +57,7 @@ fn tagged_values_accept_common_client_encodings() {
 }
 
 #[test]
-fn member_may_have_the_name_of_a_type() {
+fn object_key_may_have_the_same_name_as_a_type_tag() {
     assert_values(
         "",
         &[
@@ -70,7 +70,7 @@ fn member_may_have_the_name_of_a_type() {
 }
 
 #[test]
-fn unread_members_may_have_any_shape() {
+fn object_members_unused_by_the_formula_are_not_validated() {
     let wide = Vec::from_iter((0..3_000).map(|index| format!(r#""k{index}":1"#))).join(",");
     let deep = format!(r#""deep":{}1e999{}"#, "[".repeat(500), "]".repeat(500));
     for unread in [wide, deep, r#""items":[{"sku":"a"},7,[{}]],"":{"int":"x"}"#.into()] {
@@ -79,7 +79,7 @@ fn unread_members_may_have_any_shape() {
 }
 
 #[test]
-fn members_are_found_in_every_spelling() {
+fn member_lookup_handles_quoted_escaped_or_dotted_keys() {
     let json = r#"{"unit price":1,"gr\u00f6\u00dfe":2,"a.b":3,"total":0,"total":4,"l":[{"a.b":5}]}"#;
     assert_values("", &[("v.`unit price` + v.größe + v.a.b + v.l[0].a.b", json, "11"), ("v.to/**/tal", json, "4")]);
 }
@@ -103,13 +103,13 @@ fn declared_decimals_keep_all_digits() {
 }
 
 #[test]
-fn numbers_option_applies_to_undeclared_lists() {
+fn numbers_option_applies_only_to_lists_without_a_declared_type() {
     assert_values(r#","numbers":"float""#, &[("sum(v) / 2", "[3,4]", "3.5")]);
     assert_values(r#","numbers":"float","types":{"v":"list(int)"}"#, &[("sum(v) / 2", "[3,4]", "3")]);
 }
 
 #[test]
-fn declared_list_refuses_other_values() {
+fn variable_declared_as_a_list_rejects_values_of_the_wrong_type() {
     assert_values(
         r#","symbols":{"vars_only":[["v","list(date)"]]}"#,
         &[
@@ -121,7 +121,7 @@ fn declared_list_refuses_other_values() {
 }
 
 #[test]
-fn absent_declared_variable_is_null() {
+fn declared_variable_without_a_value_is_null() {
     for declared in [r#""types":{"x":"int"}"#, r#""types":{"x":"list"}"#, r#""symbols":{"vars_only":[["x",null]]}"#] {
         assert_eq!(rows("coalesce(x, 0)", declared), ["0"], "{declared}");
     }
@@ -129,7 +129,7 @@ fn absent_declared_variable_is_null() {
 }
 
 #[test]
-fn absent_declared_member_does_not_prevent_skipping_unread_members() {
+fn unused_members_are_skipped_even_if_a_declared_member_is_missing() {
     let request = read(r#"{"formula":"v.a + v.b","variables":{"v":{"a":1,"c":2}},"types":{"v.b":"int"}}"#).unwrap();
     assert_eq!(request.variables.0, [("v.a".to_owned(), Scalar::Int(1)), ("v.b".to_owned(), Scalar::Empty)]);
 }
@@ -161,7 +161,7 @@ fn variable_with_brackets_in_its_name_shadows_an_index() {
 }
 
 #[test]
-fn unusable_values_are_refused() {
+fn error_for_an_invalid_variable_or_column_names_the_cause() {
     let sparse = Vec::from_iter((1..200).map(|count| format!(r#""{}":1"#, "-".repeat(count)))).join(",");
     for (members, message) in [
         (r#""variables":{"v":{"date":"soon"}}"#, "invalid tagged value"),
@@ -179,7 +179,7 @@ fn unusable_values_are_refused() {
 }
 
 #[test]
-fn check_knows_declared_lists() {
+fn check_request_uses_declared_list_types() {
     let is_valid =
         |formula: &str| check(&format!(r#"{{"formula":{formula:?},"types":{{"xs":"list(string)"}}}}"#)).valid;
     assert!(is_valid(r#"any(xs == "a") && xs[0] != "b""#));
@@ -187,7 +187,7 @@ fn check_knows_declared_lists() {
 }
 
 #[test]
-fn check_converts_values_to_their_declared_types() {
+fn check_request_converts_values_to_their_declared_types() {
     for value in [r#""19.99""#, "19.99", "1.000000000000000001", "null"] {
         let members = format!(r#""variables":{{"net":{value}}},"types":{{"net":"decimal"}}"#);
         assert!(check(&format!(r#"{{"formula":"round(net * 1.19, 2)",{members}}}"#)).valid, "{value}");
@@ -196,7 +196,7 @@ fn check_converts_values_to_their_declared_types() {
 }
 
 #[test]
-fn check_knows_a_variable_with_the_name_of_a_constant() {
+fn declared_variable_shadows_a_constant_in_a_check_request() {
     assert!(check(r#"{"formula":"len(e)","symbols":{"vars_only":[["e","string"]]}}"#).valid);
 }
 
@@ -217,7 +217,7 @@ fn deeply_nested_type_tags_are_refused() {
 }
 
 #[test]
-fn assigned_name_gets_no_implied_value() {
+fn variable_assigned_before_it_is_read_gets_no_implicit_input_value() {
     let cases = [("v.a = 2; v.a", "[]", 1), ("n = 1; v = 5; v", r#"{"v":1}"#, 1), ("v.a = len(v.a); 1", "[]", 2)];
     for (formula, json, count) in cases {
         let members = format!(r#""variables":{{"v":{json}}},"symbols":{{"vars_only":[["v",null]]}}"#);
@@ -228,7 +228,7 @@ fn assigned_name_gets_no_implied_value() {
 }
 
 #[test]
-fn absent_variable_has_no_members() {
+fn reading_a_member_of_a_missing_variable_is_an_error() {
     let result = rows("v.a", r#""types":{"v":"int"}"#).remove(0);
     assert!(result.starts_with("unknown variable v.a"), "{result}");
 }

@@ -157,7 +157,7 @@ fn checking_a_formula_gives_the_same_analysis_as_compiling_its_job() {
 }
 
 #[test]
-fn check_refuses_type_errors() {
+fn check_response_reports_type_errors() {
     let code = |json: &str| check(json).errors.first().map(|error| error.code.to_string());
     assert_eq!(code(r#"{"formula":"name > 3","types":{"name":"string"}}"#).as_deref(), Some("wrong_type"));
     assert_eq!(code(r#"{"formula":"x * 2","must_be":"boolean"}"#).as_deref(), Some("wrong_type"));
@@ -180,7 +180,7 @@ fn disallowed_variable_causes_exactly_one_error() {
 }
 
 #[test]
-fn check_reports_error_positions() {
+fn check_response_reports_error_positions() {
     let answer = check(r#"{"formula":"1 +"}"#);
     let error = &answer.errors[0];
     assert_eq!(

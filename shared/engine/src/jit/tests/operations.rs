@@ -136,7 +136,7 @@ fn vector_code_matches_the_reference_semantics() {
 }
 
 #[test]
-fn code_beside_an_int_kernel_matches_the_reference_semantics() {
+fn formulas_combined_with_checked_multiplication_match_the_reference() {
     let mut generator = Generator(2);
     for text in INT_FORMULAS.iter().chain(&BOOLEAN_FORMULAS) {
         let ty = typed(text).result_type().name();

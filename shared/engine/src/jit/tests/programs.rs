@@ -77,7 +77,7 @@ fn formula_with_many_live_kernel_results_is_computed_correctly() {
 }
 
 #[test]
-fn values_beyond_the_registers_are_spilled_and_restored() {
+fn register_spilling_preserves_results() {
     let terms: Vec<String> = (0..70).map(|n| format!("(x * {n}.5 + y)")).collect();
     let text = format!("({}) / ({}) + (i + j)", terms.join(" + "), terms.join(" - "));
     super::compare_all(&text, &mut Generator(3));

@@ -108,7 +108,7 @@ fn random_formulas_over_random_formats_match_the_reference_semantics() {
 }
 
 #[test]
-fn speculation_is_exact_and_succeeds_for_small_ints() {
+fn speculative_int_arithmetic_matches_the_reference_semantics() {
     let near = |int: i64| [int.wrapping_sub(1), int, int.wrapping_neg(), !int];
     let ints = Vec::from_iter([0, 3, 31, 32, 49, 50, 51, 53, 61, 63].into_iter().flat_map(|bits| near(1 << bits)));
     for text in [
@@ -132,7 +132,7 @@ fn speculation_is_exact_and_succeeds_for_small_ints() {
 }
 
 #[test]
-fn large_factors_and_dividends_succeed() {
+fn strided_code_supports_64_bit_factors_and_dividends() {
     let mut generator = Generator(1);
     for text in ["i / j", "i % j", "i / j * j", "i % 86400000000000 + j"] {
         let formula = typed(text);
@@ -149,7 +149,7 @@ fn large_factors_and_dividends_succeed() {
 }
 
 #[test]
-fn result_overwrites_its_input() {
+fn in_place_evaluation_gives_correct_results() {
     let formula = typed("math::sin(x) + x");
     for (bytes, rows) in [(8, 16), (8, 1027), (4, 31), (4, 2050)] {
         let format = ElementFormat { kind: Float, bytes, stride: bytes.cast_signed() };
@@ -165,7 +165,7 @@ fn result_overwrites_its_input() {
 }
 
 #[test]
-fn code_that_can_fail_keeps_its_input() {
+fn fallible_code_may_not_overwrite_its_input() {
     for text in ["i + 1", "shl(1, i)"] {
         assert!(!StridedCode::new(&typed(text), &[INT64; 2]).unwrap().can_overwrite_input(), "{text}");
     }

@@ -177,7 +177,7 @@ mod tests {
     use quipu_spec::job::Distribution;
 
     #[test]
-    fn batched_draws_and_failures_match_those_of_single_rows() {
+    fn batched_sampling_matches_row_by_row_sampling() {
         const ROWS: usize = 1500;
         // Each range includes invalid parameter values, so that some rows fail.
         let names = ["a", "p", "n"];
