@@ -78,11 +78,13 @@ impl Embedded {
         admission.stores = Arc::clone(&storage.stores);
         admission.limits.jobs_kept_max = JOBS_KEPT_MAX;
         admission.unsorted_bytes_max = ClientSpace::unsorted_bytes_max(worker);
-        let mut master = LocalMasterArgs::in_memory(admission);
-        // Allow shorter shards, because dispatching a shard within one process needs no network round trip.
-        master.tunables.scheduler.short_job_shard_min_ms = 2;
         // A short job spends much of its time here, so the two nodes start on different threads.
-        let starting = tasks::spawn(LocalMaster::start(master));
+        let starting = tasks::spawn(async move {
+            let mut master = LocalMasterArgs::in_memory(admission);
+            // Allow shorter shards, because dispatching a shard within one process needs no network round trip.
+            master.tunables.scheduler.short_job_shard_min_ms = 2;
+            LocalMaster::start(master).await
+        });
         let worker = WorkerTree::start(worker_args(worker, limits, storage)).await;
         let master = starting.await.unwrap_or_else(|error| Err(ractor::SpawnErr::StartupFailed(error.into()).into()));
         match (&master, &worker) {

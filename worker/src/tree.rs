@@ -172,6 +172,7 @@ fn executor_child(
         }
         .boxed()
     })
+    .concurrent()
 }
 
 #[cfg(test)]

@@ -418,8 +418,9 @@ fn run_async(cli: Cli, mut context: Context, ui: &Terminal) -> Result<(), Failur
         command::begin(context.config(), &cli.command)?
     };
     context.trace = span.context().unwrap_or(context.trace);
-    let result =
-        runtime.block_on(context.signals.supervise(cli.command.run(&context))).and_then(|()| ui.check_strict());
+    // Each function that takes the large future by value would copy it to new pages of the stack.
+    let running = Box::pin(cli.command.run(&context));
+    let result = runtime.block_on(context.signals.supervise(running)).and_then(|()| ui.check_strict());
     command::end(&mut span, &result);
     drop(span);
     telemetry::export::stop();

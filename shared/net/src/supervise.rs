@@ -4,7 +4,7 @@
 //! function, unless more than [`RestartIntensity::restarts_max`] children ended within the window. In that case the
 //! supervisor fails too, and its own supervisor handles the failure. Children start in order and stop in reverse.
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use ractor::{
     Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, ActorStatus, RpcReplyPort, SpawnErr, SupervisionEvent,
 };
@@ -18,6 +18,7 @@ pub type StartChild = Box<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCe
 pub struct ChildSpec {
     pub name: String,
     pub start: StartChild,
+    is_concurrent: bool,
 }
 
 impl ChildSpec {
@@ -25,7 +26,12 @@ impl ChildSpec {
     where
         F: Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync + 'static,
     {
-        Self { name: name.into(), start: Box::new(start) }
+        Self { name: name.into(), start: Box::new(start), is_concurrent: false }
+    }
+
+    /// Lets the child start at the same time as the adjacent children that are also concurrent.
+    pub fn concurrent(self) -> Self {
+        Self { is_concurrent: true, ..self }
     }
 }
 
@@ -115,11 +121,13 @@ impl Actor for Supervisor {
         myself: ActorRef<SupervisorMessage>,
         args: SupervisorArgs,
     ) -> Result<SupervisorState, ActorProcessingErr> {
-        let mut children = Vec::with_capacity(args.children.len());
-        for spec in args.children {
-            let cell = (spec.start)(myself.get_cell()).await?;
-            children.push((spec, cell));
+        let mut cells = Vec::with_capacity(args.children.len());
+        for group in args.children.chunk_by(|a, b| a.is_concurrent && b.is_concurrent) {
+            for started in join_all(group.iter().map(|spec| (spec.start)(myself.get_cell()))).await {
+                cells.push(started?);
+            }
         }
+        let children = args.children.into_iter().zip(cells).collect();
         Ok(SupervisorState { name: args.name, children, restarts: RestartLog::new(args.intensity) })
     }
 
@@ -222,6 +230,29 @@ mod tests {
         };
         let (supervisor, _) = Actor::spawn(None, Supervisor, args).await.expect("supervisor starts");
         (supervisor, children)
+    }
+
+    #[tokio::test]
+    async fn concurrent_children_start_together_between_the_others() {
+        let (log, mut logged) = mpsc::unbounded_channel();
+        let (started, _children) = mpsc::unbounded_channel();
+        let child = |letter: char| {
+            let (log, started) = (log.clone(), started.clone());
+            ChildSpec::new(letter, move |supervisor| {
+                let (log, started) = (log.clone(), started.clone());
+                async move {
+                    log.send(letter).unwrap();
+                    tokio::task::yield_now().await;
+                    log.send('.').unwrap();
+                    Ok(Actor::spawn_linked(None, Fragile, started, supervisor).await?.0.get_cell())
+                }
+                .boxed()
+            })
+        };
+        let children = vec![child('a'), child('b').concurrent(), child('c').concurrent(), child('d')];
+        let args = SupervisorArgs { name: "test".into(), children, intensity: RestartIntensity::default() };
+        Actor::spawn(None, Supervisor, args).await.expect("supervisor starts");
+        assert_eq!(std::iter::from_fn(|| logged.try_recv().ok()).collect::<String>(), "a.bc..d.");
     }
 
     #[tokio::test]
