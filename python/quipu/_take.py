@@ -11,6 +11,9 @@ from ._blocks import block_arrays, index_of, like, with_block_arrays, with_chunk
 from ._native import KeptRows
 from ._results import polars_frame, table_of
 
+# With fewer rows, pandas takes from a RangeIndex, and keeps that class if the rows are evenly spaced.
+_SHARED_INDEXES_ROWS_MIN = 10_000
+
 
 def indexes_of(rows: KeptRows) -> Any:
     return np.ndarray(len(rows), "i8", rows.take([], None)[0][0])
@@ -72,7 +75,7 @@ def take_pandas(frame: Any, rows: KeptRows) -> Any:
     take.run()
     if labels:
         index = pd.Index(labels(), index.dtype, name=index.name, copy=False)
-    elif isinstance(index, pd.RangeIndex):
+    elif isinstance(index, pd.RangeIndex) and len(rows) >= _SHARED_INDEXES_ROWS_MIN:
         is_default = (index.start, index.step) == (0, 1)
         numbers = take.indexes if is_default else take.indexes * index.step + index.start
         index = index_of(numbers, index.name)

@@ -123,6 +123,11 @@ def test_blocks_of_any_layout_are_taken(least: int, step: int) -> None:
         pd.testing.assert_frame_equal(quipu.map(own, where=f"a > {least}"), own[own["a"] > least])
 
 
+def test_small_result_has_the_index_class_that_pandas_gives() -> None:
+    frame = pd.DataFrame({"a": [1, 2, 3]})
+    pd.testing.assert_index_equal(quipu.map(frame, where="a > 1").index, frame.take([1, 2]).index, exact=True)
+
+
 def test_taken_block_is_writable() -> None:
     result = quipu.map(pd.DataFrame({"a": [1, 2, 3], "b": [4, 5, 6]}), where="a > 1")
     result.loc[2, "a"] = 0
