@@ -9,7 +9,7 @@ use quipu_spec::job::{ColumnType, OnError};
 
 /// What a register holds in all rows in which one column is NaN.
 #[derive(Clone, Copy, PartialEq)]
-enum Known {
+enum ValueForNan {
     Nan,
     Flag(bool),
     Nothing,
@@ -17,10 +17,10 @@ enum Known {
 
 /// Returns whether a condition is certainly false if `column` is NaN and no value is null.
 pub(super) fn is_false_for_nan(typed: &TypedFormula, column: usize) -> bool {
-    use Known::{Flag, Nan, Nothing};
+    use ValueForNan::{Flag, Nan, Nothing};
     let mut all = Vec::with_capacity(typed.instructions().len());
     for instruction in typed.instructions() {
-        let known = |register: u32| -> Known { all[register as usize] };
+        let known = |register: u32| -> ValueForNan { all[register as usize] };
         let own = match instruction.operation {
             Operation::Input(index) => match typed.inputs()[index as usize] {
                 input if input.nulls => Flag(false),
