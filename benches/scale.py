@@ -2,7 +2,7 @@
 
     pip install tpchgen-cli
     scripts/bench scale cpu [--masters 3]    CPU time of the masters beside that of the workers and of an embedded run
-    scripts/bench scale direct --baseline B  direct writes, beside those of the binary B; --url adds an object store
+    scripts/bench scale direct --baseline B  direct writes, beside those of the binary B; --url selects an object store
     scripts/bench scale speedup              2 and 16 workers with a tenth of a core each; needs root and cgroups
     scripts/bench scale groups               100 million groups: time and peak memory
     scripts/bench scale sort                 a sort of 100 million rows: time and peak memory
@@ -40,7 +40,9 @@ parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.R
 parser.add_argument("suite", choices=["cpu", "direct", "speedup", "groups", "sort", "windows", "fleet"])
 parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
 parser.add_argument("--baseline", type=Path, help="the binary that direct compares with")
-parser.add_argument("--url", help="a prefix in an object store, such as s3://lake/, to which direct writes too")
+parser.add_argument("--url", help="a prefix in an object store, such as s3://lake/, to which direct writes")
+parser.add_argument("--overwrite", action="store_true", help="with --url, each job replaces the previous dataset")
+parser.add_argument("--job", action="append", help="direct runs only this job; repeatable")
 parser.add_argument("--data", type=Path, default=ROOT / "target/bench-data", help="keeps the generated tables")
 parser.add_argument("--scale", type=int, default=1, help="the scale factor of TPC-H")
 parser.add_argument("--masters", type=int, choices=[1, 3], default=1)
@@ -213,24 +215,30 @@ def cpu() -> None:
 
 def direct() -> None:
     table = table_jobs()["groups"][1]
+    text = table_jobs()["sum over CSV"][2]
     jobs = {
         "rows": ["map", "l_extendedprice * (1 - l_discount)", table, "-O", "parquet"],
         "rows as CSV": ["map", "l_extendedprice * (1 - l_discount)", table, "-O", "csv"],
+        "rows from CSV": ["map", "l_extendedprice * (1 - l_discount)", text, "-O", "parquet"],
         "partitions": ["map", table, "--where=true", "--partition-by=l_returnflag", "-O", "parquet"],
         "groups": ["map", table, "--by", "l_orderkey", "--reduce", "sum(l_quantity)", "-O", "parquet"],
     }
-    print("| job | output | baseline | this binary | median ratio |\n|---|---|---|---|---|")
+
+    def output(side: str) -> list[str]:
+        # `run` empties the directory. In an object store, each binary has its own datasets.
+        dataset = f"{args.url}{side}{'' if args.overwrite else time.time_ns()}/"
+        return ["-o", dataset if args.url else f"{OUT}/job/", "--overwrite"]
+
+    print("| job | baseline | this binary | median ratio |\n|---|---|---|---|")
     with cluster(2, binary=args.baseline) as old, cluster(2) as new:
-        for root in [f"{OUT}/", *([args.url] if args.url else [])]:
-            for name, job in jobs.items():
-                # Each binary overwrites its own dataset in an object store. `run` empties the directory.
-                outputs = [f"{root}job/" if root != args.url else f"{root}{own}/" for own in ["old", "new"]]
-                sides = [([*job, "-o", out, "--overwrite"], own) for out, own in zip(outputs, [old, new], strict=True)]
-                _, *turns = [[run(words, own, [])[0] for words, own in sides] for _ in range(args.turns + 1)]
-                before, after = map(statistics.median, zip(*turns, strict=True))
-                ratio = statistics.median(second / first for first, second in turns)
-                kind = "object store" if root == args.url else "directory"
-                print(f"| {name} | {kind} | {before:.2f} s | {after:.2f} s | {ratio:.2f} |", flush=True)
+        for name in args.job or jobs:
+            sides = [("old", old), ("new", new)]
+            _, *turns = [
+                [run([*jobs[name], *output(side)], own, [])[0] for side, own in sides] for _ in range(args.turns + 1)
+            ]
+            before, after = map(statistics.median, zip(*turns, strict=True))
+            ratio = statistics.median(second / first for first, second in turns)
+            print(f"| {name} | {before:.2f} s | {after:.2f} s | {ratio:.2f} |", flush=True)
 
 
 def speedup() -> None:
