@@ -15,7 +15,7 @@ use quipu_calc::table::columnar::Codec;
 use quipu_dataset::split::{self, Splitter, file_name, types_of};
 use quipu_dataset::{SharedStorage, private_path, staged_path};
 use quipu_node::files::SharedFileError;
-use quipu_node::objects::{ObjectError, ObjectStores, is_url};
+use quipu_node::objects::{FailedUpload, ObjectError, UploadQueue, is_url};
 use quipu_node::shared_output::StagedFile;
 use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::dataset::{ByteRanges, DatasetFile, ShardFiles};
@@ -41,6 +41,9 @@ const SERIAL_FILE_ROWS_MIN: u64 = 1024;
 const POSITION_FILES: u64 = 10_000;
 /// The maximum number of an attempt's files that wait for their sync. Each holds a file descriptor.
 const STAGED_FILES_MAX: usize = 4;
+/// Uploads in the background may hold `worker.memory_bytes_max / UPLOADS_PART` bytes, in addition to
+/// `worker.memory_bytes_max`.
+const UPLOADS_PART: u64 = 4;
 const OUTPUT_URLS: &str = "cluster.output_urls of a worker";
 
 fn final_failure(code: Code, reason: String) -> AttemptFailure {
@@ -59,7 +62,7 @@ pub(crate) fn write_shard(
     let header = task.job.program().map_err(RunError::from)?.header();
     let (end_row, file_rows) = (task.first_row + task.rows, sink.dataset.file_rows.unwrap_or(u64::MAX).max(1));
     let (mut first_row, mut lines, mut all) = (task.first_row, Vec::new(), output_without_rows(Bytes::new()));
-    let mut files = ShardWriter::new(task, sink, storage);
+    let mut files = ShardWriter::new(task, sink, storage, memory);
     while first_row < end_row && all.rows_left == 0 && !task.job.spec.fails_with(all.failed) {
         let next_row = (first_row + 1).next_multiple_of(file_rows).min(end_row);
         let mut output = run(first_row..next_row)?;
@@ -155,18 +158,20 @@ pub(crate) fn run_path(sink: &JobSink, run: &StageRun) -> String {
     private_path(&sink.dataset.run, &format!("{:016x}-{:016x}.groups", run.first_row, run.checksum))
 }
 
-/// Writes the files of one attempt. Each file is flushed to the disk while the next file is computed.
+/// Writes the files of one attempt. Each file is flushed to the disk, or uploaded, while the next file is computed.
 pub(crate) struct ShardWriter<'a> {
     task: &'a ShardTask,
     sink: &'a JobSink,
     storage: &'a SharedStorage,
     staged: Vec<StagedFile<'a>>,
+    uploads: UploadQueue,
     has_written: bool,
 }
 
 impl<'a> ShardWriter<'a> {
-    pub(crate) fn new(task: &'a ShardTask, sink: &'a JobSink, storage: &'a SharedStorage) -> Self {
-        Self { task, sink, storage, staged: Vec::new(), has_written: false }
+    pub(crate) fn new(task: &'a ShardTask, sink: &'a JobSink, storage: &'a SharedStorage, memory: &RunMemory) -> Self {
+        let uploads = UploadQueue::new(&storage.stores, memory.budget().max() / UPLOADS_PART);
+        Self { task, sink, storage, staged: Vec::new(), uploads, has_written: false }
     }
 
     /// Writes a file by its path in the dataset. The file may be invisible until [`Self::sync`].
@@ -176,7 +181,9 @@ impl<'a> ShardWriter<'a> {
         self.has_written = true;
         let whole = format!("{}{path}", sink.dataset.folder);
         if is_url(&whole) {
-            return put_object(&storage.stores, &whole, bytes);
+            let allowed = storage.stores.outputs.check(&whole, OUTPUT_URLS);
+            allowed.map_err(|error| final_failure(Code::UrlNotAllowed, error.to_string()))?;
+            return self.uploads.push(&whole, bytes).map_err(upload_failure);
         }
         if self.staged.len() == STAGED_FILES_MAX {
             self.sync()?;
@@ -193,6 +200,7 @@ impl<'a> ShardWriter<'a> {
     /// Makes all files durable under their names.
     pub(crate) fn sync(&mut self) -> Result<(), AttemptFailure> {
         self.check_cancelled()?;
+        self.uploads.finish().map_err(upload_failure)?;
         StagedFile::commit_all(&std::mem::take(&mut self.staged)).map_err(|error| write_failure(self.sink, error))
     }
 
@@ -204,6 +212,7 @@ impl<'a> ShardWriter<'a> {
 impl Drop for ShardWriter<'_> {
     fn drop(&mut self) {
         self.staged.clear();
+        self.uploads.drain();
         let (JobSink { dataset, watch, .. }, is_cancelled) = (self.sink, self.task.control.is_cancelled());
         if self.has_written
             && let Err(error) = watch.discard_late_files(dataset, self.storage, is_cancelled)
@@ -261,16 +270,13 @@ impl ByteRanges for WrittenFile {
     }
 }
 
-fn put_object(stores: &Arc<ObjectStores>, url: &str, bytes: &[u8]) -> Result<(), AttemptFailure> {
-    stores.outputs.check(url, OUTPUT_URLS).map_err(|error| final_failure(Code::UrlNotAllowed, error.to_string()))?;
-    stores.put(url, bytes).map_err(|error| {
-        // Retry only if the store is unreachable, since it may recover. Other errors get a code, so that a job that
-        // cannot succeed does not count against workers.
-        let code = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            Some(ObjectError::Unavailable(_)) => None,
-            Some(ObjectError::BadUrl(_)) => Some(Code::BadField),
-            _ => Some(Code::UrlNotAllowed),
-        };
-        AttemptFailure::new(format!("a worker writes {url:.300}: {error}"), code)
-    })
+fn upload_failure(FailedUpload { url, error }: FailedUpload) -> AttemptFailure {
+    // Retry only if the store is unreachable, since it may recover. Other errors get a code, so that a job that cannot
+    // succeed does not count against workers.
+    let code = match error {
+        ObjectError::Unavailable(_) => None,
+        ObjectError::BadUrl(_) => Some(Code::BadField),
+        _ => Some(Code::UrlNotAllowed),
+    };
+    AttemptFailure::new(format!("a worker writes {url:.300}: {error}"), code)
 }

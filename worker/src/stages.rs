@@ -132,7 +132,7 @@ pub(crate) fn write_run(
     // longer than any worker lives.
     let was_lost = Stage::from_id(task.lease.job) == Some(Stage::Rows);
     if was_lost || !exchange.is_reachable() || hold().is_err() {
-        let mut files = ShardWriter::new(task, sink, storage);
+        let mut files = ShardWriter::new(task, sink, storage, reader.memory);
         files.put(&sink::run_path(sink, &summary.file), &bytes)?;
         files.sync()?;
         let written = bytes.len() as u64;
@@ -162,7 +162,7 @@ pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<Progra
     let (sources, wanted): (Vec<_>, Vec<_>) =
         reads.collect::<Result<_, _>>().map_err(|_| RunError::Input("a key range came without its runs".into()))?;
     let (mut files, mut lines, mut errors) =
-        (ShardWriter::new(task, sink, storage), vec![Bytes::new(); ranges.len()], Vec::new());
+        (ShardWriter::new(task, sink, storage, memory), vec![Bytes::new(); ranges.len()], Vec::new());
     reader.read_all(&sources, &|read, index, run| index.read_range(run, wanted[read]), |parts| {
         for (position, range) in order.into_iter().take(if is_serial { 1 } else { usize::MAX }) {
             let reduces = task.job.spec.reduces();

@@ -27,7 +27,7 @@ use quipu_calc::run_ids::{identity_of_key, with_identity};
 use quipu_calc::table::columnar::Codec;
 use quipu_node::config::LimitsConfig;
 use quipu_node::files::SharedDirs;
-use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
+use quipu_node::objects::{FailedUpload, ObjectStores, ObjectUrl, UploadQueue, is_url};
 use quipu_spec::dataset::{CommitMode, DatasetFile, DatasetRead, FILE_ROWS};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat};
@@ -38,6 +38,9 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
+
+/// The maximum size of the files that a client uploads while it encodes the next one.
+const UPLOADING_BYTES_MAX: u64 = 64 << 20;
 
 /// How rows are written to a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -338,6 +341,8 @@ impl DatasetWriter {
     fn write_files(&mut self, results: impl BufRead) -> Result<(), DatasetError> {
         let (mut failure, enum_columns) = (None, EnumColumns::default());
         let extends_parquet = self.splitter.format == RowFormat::Parquet && enums::keeps_rows(self.mode);
+        let mut uploads = UploadQueue::new(&self.dir.stores, UPLOADING_BYTES_MAX);
+        let upload_error = |FailedUpload { url, error }| DatasetError::object(&url, error);
         let split = self.splitter.split(results, &mut |dirs, bytes, rows| {
             let file = if extends_parquet {
                 enum_columns.conform(bytes, || enums::stored_types(&self.dir, None)).map_err(|error| {
@@ -353,7 +358,12 @@ impl DatasetWriter {
             if self.splitter.format == RowFormat::Parquet && self.run.files.is_empty() {
                 self.run.types = types_of(bytes)?;
             }
-            failure = self.dir.put(&staged_path(&path), bytes, &self.run.id).err();
+            let staged = staged_path(&path);
+            failure = if is_url(&self.dir.root) {
+                uploads.push(&self.dir.at(&staged), bytes).err().map(upload_error)
+            } else {
+                self.dir.put(&staged, bytes, &self.run.id).err()
+            };
             self.run.files.push(DatasetFile {
                 path,
                 rows,
@@ -362,7 +372,8 @@ impl DatasetWriter {
             });
             if failure.is_some() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
         });
-        split.map_err(|error| failure.unwrap_or_else(|| DatasetError::data(error.to_string())))
+        split.map_err(|error| failure.unwrap_or_else(|| DatasetError::data(error.to_string())))?;
+        uploads.finish().map_err(upload_error)
     }
 }
 

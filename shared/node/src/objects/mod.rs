@@ -10,6 +10,7 @@ mod list;
 mod read;
 mod reason;
 mod transport;
+mod uploads;
 mod web;
 mod write;
 mod xml;
@@ -18,9 +19,11 @@ pub use crate::object_error::ObjectError;
 pub use crate::object_url::{ObjectUrl, SharedUrls, is_url};
 pub(crate) use endpoint::bucket_mount;
 pub use list::{ListScope, ListedObject};
+pub use uploads::{FailedUpload, UploadQueue};
 pub use write::{ObjectVersion, StagedObject};
 
 use crate::config::{LimitsConfig, Network};
+use futures_util::FutureExt;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::http::HttpBuilder;
@@ -31,7 +34,7 @@ use parking_lot::Mutex;
 use quipu_spec::dataset::PinnedObject;
 use std::collections::HashMap;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, LazyLock, OnceLock, mpsc};
 use std::time::Duration;
 use std::{fmt, io};
@@ -69,6 +72,8 @@ pub struct ObjectStores {
     cache_bytes: u64,
     cache: OnceLock<read::BlockCache>,
     clients: Arc<Mutex<HashMap<String, Client>>>,
+    /// The total size of the bodies that are being uploaded in single requests.
+    uploading_bytes: Arc<AtomicU64>,
 }
 
 /// The client of one bucket or web server.
@@ -125,7 +130,7 @@ impl ObjectStores {
     /// Creates unrestricted stores, for a command and its embedded cluster, which act with the user's rights.
     pub fn for_user(limits: &LimitsConfig) -> Self {
         let (retry_for, cache_bytes) = (Duration::from_millis(limits.object_retry_ms), limits.object_cache_bytes_max);
-        let (cache, clients) = Default::default();
+        let (cache, clients, uploading_bytes) = Default::default();
         Self {
             inputs: SharedUrls::Any,
             outputs: SharedUrls::Any,
@@ -134,6 +139,7 @@ impl ObjectStores {
             cache_bytes,
             cache,
             clients,
+            uploading_bytes,
         }
     }
 
@@ -155,6 +161,7 @@ impl ObjectStores {
             cache_bytes: self.cache_bytes,
             cache: OnceLock::new(),
             clients: Arc::clone(&self.clients),
+            uploading_bytes: Arc::default(),
         }
     }
 
@@ -257,12 +264,32 @@ fn wait<T: Send + 'static>(
     url: &str,
     request: impl Future<Output = Result<T, ObjectError>> + Send + 'static,
 ) -> Result<T, ObjectError> {
-    let runtime = RUNTIME.as_ref().map_err(|error| ObjectError::Unavailable(error.to_string()))?;
-    let (sender, answer) = mpsc::sync_channel(1);
-    runtime.spawn(async move { drop(sender.send(request.await)) });
-    let answered = answer.recv_timeout(WAIT_LOGGED_AFTER).or_else(|_| {
-        tracing::warn!(url, "waiting for object storage that is slow, throttling or unreachable");
-        answer.recv()
-    });
-    answered.map_err(|_| ObjectError::Unavailable("the request was given up".into()))?
+    PendingResponse::new(url, request)?.wait()
+}
+
+/// The response to a request that runs in the background.
+struct PendingResponse<T> {
+    url: String,
+    answer: mpsc::Receiver<Result<T, ObjectError>>,
+}
+
+impl<T: Send + 'static> PendingResponse<T> {
+    fn new(
+        url: &str,
+        request: impl Future<Output = Result<T, ObjectError>> + Send + 'static,
+    ) -> Result<Self, ObjectError> {
+        let runtime = RUNTIME.as_ref().map_err(|error| ObjectError::Unavailable(error.to_string()))?;
+        let (sender, answer) = mpsc::sync_channel(1);
+        // Boxing the task compiles Tokio's task machinery once for all kinds of requests.
+        runtime.spawn(async move { drop(sender.send(request.await)) }.boxed());
+        Ok(Self { url: url.to_owned(), answer })
+    }
+
+    fn wait(self) -> Result<T, ObjectError> {
+        let answered = self.answer.recv_timeout(WAIT_LOGGED_AFTER).or_else(|_| {
+            tracing::warn!(url = self.url, "waiting for object storage that is slow, throttling or unreachable");
+            self.answer.recv()
+        });
+        answered.map_err(|_| ObjectError::Unavailable("the request was given up".into()))?
+    }
 }

@@ -1,10 +1,9 @@
 //! Writes objects, with single requests, multipart uploads and conditional writes.
 
-use super::transport::TentativeRequest;
-use super::{ObjectError, ObjectStores, ObjectUrl, wait};
+use super::{Client, ObjectError, ObjectStores, ObjectUrl, PendingResponse, wait};
 use futures_util::{StreamExt, stream};
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion};
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
 use std::collections::HashSet;
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -60,25 +59,38 @@ impl ObjectStores {
     /// Writes an object from memory. Up to `WHOLE_BYTES_MAX` it is sent in one request, which leaves no orphaned
     /// multipart upload if this process dies.
     pub fn put(self: &Arc<Self>, url: &str, bytes: &[u8]) -> io::Result<()> {
-        if bytes.len() > WHOLE_BYTES_MAX {
-            return Ok(self.stage(url, bytes)?.finish()?);
-        }
-        let payload = PutPayload::from(bytes.to_vec());
-        let unsigned = self.client(&ObjectUrl::parse(url)?)?.unsigned;
-        let Some((store, unsigned)) = unsigned.and_then(|unsigned| Some((unsigned.store_for(bytes.len())?, unsigned)))
-        else {
-            return Ok(self.put_signed(url, payload)?);
-        };
-        let (mut options, body) = (PutOptions::default(), payload.clone());
-        options.extensions.insert(TentativeRequest);
-        match self.ask(url, |_, key| async move { Ok(store.put_opts(&key, body, options).await.map(drop)?) }) {
-            Err(ObjectError::Denied(_)) => Ok(self.put_signed(url, payload).inspect(|()| unsigned.disable())?),
-            written => Ok(written?),
-        }
+        Ok(self.start_put(url, bytes)?.map_or(Ok(()), PendingResponse::wait)?)
     }
 
-    fn put_signed(&self, url: &str, payload: PutPayload) -> Result<(), ObjectError> {
-        self.ask(url, |store, key| async move { Ok(store.put(&key, payload).await.map(drop)?) })
+    /// Starts [`Self::put`]. Returns `None` if the object is already written.
+    pub(super) fn start_put(
+        self: &Arc<Self>,
+        url: &str,
+        bytes: &[u8],
+    ) -> Result<Option<PendingResponse<()>>, ObjectError> {
+        if bytes.len() > WHOLE_BYTES_MAX {
+            let cause =
+                |error: io::Error| error.downcast().unwrap_or_else(|other| ObjectError::Unavailable(other.to_string()));
+            return self.stage(url, bytes).map_err(cause)?.finish().map(|()| None);
+        }
+        let parsed = ObjectUrl::parse(url)?;
+        let Client { store, unsigned, .. } = self.client(&parsed)?;
+        let unsigned = unsigned.filter(|unsigned| unsigned.takes(bytes.len()));
+        let is_first_unsigned = unsigned.as_ref().is_some_and(|unsigned| unsigned.is_untried());
+        let (payload, len) = (PutPayload::from(bytes.to_vec()), bytes.len() as u64);
+        let uploading_bytes = Arc::clone(&self.uploading_bytes);
+        uploading_bytes.fetch_add(len, Ordering::Relaxed);
+        let response = PendingResponse::new(url, async move {
+            let signed = async { Ok(store.put(&parsed.key, payload.clone()).await.map(drop)?) };
+            let written = match unsigned {
+                Some(unsigned) => unsigned.put(&parsed.key, payload.clone(), signed).await,
+                None => signed.await,
+            };
+            uploading_bytes.fetch_sub(len, Ordering::Relaxed);
+            written
+        })?;
+        // Learn whether the store accepts unsigned bodies before more of them are sent.
+        if is_first_unsigned { response.wait().map(|()| None) } else { Ok(Some(response)) }
     }
 
     /// Downloads a small object, and returns it with its version.
@@ -145,7 +157,7 @@ impl ObjectStores {
     /// Copies an object of `bytes` bytes by downloading and uploading it.
     pub fn copy_through_memory(&self, from: &str, to: &str, bytes: u64) -> Result<(), ObjectError> {
         let (content, _) = self.get(from, bytes)?;
-        self.put_signed(to, content.into())
+        self.ask(to, |store, key| async move { Ok(store.put(&key, content.into()).await.map(drop)?) })
     }
 
     /// Tests whether the store enforces the conditions of [`Self::put_if`], by writing a temporary object at the unused

@@ -9,6 +9,8 @@ mismatch      a write with If-Match gets 412
 denied        a copy gets 403
 empty         a copy is taken for the upload of an empty object
 unsigned-N    an upload whose body is not signed gets the status N
+together      uploads of staged files wait until COUNT of them have arrived; the later ones pass
+one-denied    as together, but one of those uploads gets 403
 slow-commit   the command in $MEANWHILE runs before a write of the manifest arrives
 slow-copy     that command runs after a copy has read its source
 
@@ -22,6 +24,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+from contextlib import suppress
 from hashlib import sha256
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -32,6 +35,7 @@ objects: dict[str, bytes] = {}
 faults = iter(range(int(COUNT)))
 environment = dict(os.environ)
 listing = threading.Lock()
+arrivals = threading.Barrier(max(1, int(COUNT)), timeout=20)
 
 
 def strikes(*names: str) -> bool:
@@ -79,6 +83,12 @@ class Store(BaseHTTPRequestHandler):
         key, body = self.key(), self.body()
         if "x-amz-copy-source" in self.headers and not strikes("empty"):
             return self.copy()
+        if key.endswith(".staged") and strikes("together", "one-denied"):
+            with suppress(threading.BrokenBarrierError):
+                if arrivals.wait() > 0 or FAULT == "together":
+                    objects[key] = body
+                    return self.answer(200)
+            return self.answer(403)
         if self.body_check() != "signed" and strikes("unsigned-400", "unsigned-403", "unsigned-501"):
             return self.answer(int(FAULT.removeprefix("unsigned-")))
         if ("If-None-Match" in self.headers or "If-Match" in self.headers) and strikes("unsupported"):
@@ -145,6 +155,7 @@ class Store(BaseHTTPRequestHandler):
 
 
 if __name__ == "__main__":
+    ThreadingHTTPServer.request_queue_size = 64
     server = ThreadingHTTPServer(("127.0.0.1", 0), Store)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     settings = {"ENDPOINT": f"http://127.0.0.1:{server.server_port}", "ALLOW_HTTP": "true", "REGION": "us-east-1"}

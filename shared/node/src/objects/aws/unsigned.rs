@@ -3,7 +3,11 @@
 //! need a connection that prevents tampering.
 
 use super::{endpoint, is_set, is_true};
+use crate::objects::ObjectError;
+use crate::objects::transport::TentativeRequest;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use object_store::path::Path;
+use object_store::{ObjectStore, PutOptions, PutPayload};
 use reqwest::Url;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,19 +39,31 @@ impl UnsignedUploads {
         Some(Self { builder, store: OnceLock::new(), is_refused: AtomicBool::new(false) })
     }
 
-    /// Returns the client for unsigned uploads, or `None` if a body of `bytes` bytes should be sent with the regular,
-    /// signing client.
-    pub(crate) fn store_for(&self, bytes: usize) -> Option<AmazonS3> {
-        if bytes < BODY_BYTES_MIN || self.is_refused.load(Ordering::Relaxed) {
-            return None;
-        }
-        self.store.get_or_init(|| self.builder.clone().build().ok()).clone()
+    /// Returns whether a body of `bytes` bytes should be sent unsigned.
+    pub(crate) fn takes(&self, bytes: usize) -> bool {
+        bytes >= BODY_BYTES_MIN && !self.is_refused.load(Ordering::Relaxed)
     }
 
-    /// Disables unsigned uploads, so that all further bodies are signed. A bucket's policy may require signed bodies,
-    /// and some stores do not support the CRC checksum.
-    pub(crate) fn disable(&self) {
-        self.is_refused.store(true, Ordering::Relaxed);
+    /// Returns whether no unsigned body has been sent yet.
+    pub(crate) fn is_untried(&self) -> bool {
+        self.store.get().is_none()
+    }
+
+    /// Uploads an unsigned body. If the store refuses it and accepts the request `signed`, all further bodies are signed:
+    /// a bucket's policy may require that, and some stores do not support the CRC checksum.
+    pub(crate) async fn put(
+        &self,
+        key: &Path,
+        body: PutPayload,
+        signed: impl Future<Output = Result<(), ObjectError>>,
+    ) -> Result<(), ObjectError> {
+        let Some(store) = self.store.get_or_init(|| self.builder.clone().build().ok()) else { return signed.await };
+        let mut options = PutOptions::default();
+        options.extensions.insert(TentativeRequest);
+        match store.put_opts(key, body, options).await.map(drop).map_err(ObjectError::from) {
+            Err(ObjectError::Denied(_)) => signed.await.inspect(|()| self.is_refused.store(true, Ordering::Relaxed)),
+            written => written,
+        }
     }
 }
 
