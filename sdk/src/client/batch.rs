@@ -75,7 +75,7 @@ async fn send(client: &HttpClient, body: Vec<u8>, jobs: usize, answers: &mut Ans
         let request = client.request(Method::POST, BATCH_PATH);
         request.header(CONTENT_TYPE, NDJSON_MEDIA_TYPE).body(body.clone())
     };
-    let answer = client.ask_bytes(make, Busy::Fail).await?;
+    let answer = client.ask_bytes(&make, Busy::Fail).await?;
     let bad = |problem: &str| {
         let message = format!("read the answer of {}: {problem}; is it a Quipu master of this version?", client.base());
         ServiceError::new(Code::BadAnswer, message)

@@ -180,6 +180,9 @@ impl fmt::Debug for HttpClient {
     }
 }
 
+/// Builds the request for each try. It is a trait object, so that the retry loop is compiled once.
+type MakeRequest<'a> = dyn Fn() -> RequestBuilder + Sync + 'a;
+
 impl HttpClient {
     /// Creates a client without sending anything. An invalid `config` fails with [`ErrorKind::Usage`].
     pub fn new(config: ClientConfig) -> Result<Self, ServiceError> {
@@ -247,9 +250,8 @@ impl HttpClient {
         })
     }
 
-    /// Sends a request with retries, and returns the response if it is a success. `make` builds the request for each
-    /// try.
-    async fn send(&self, make: impl Fn() -> RequestBuilder, busy: Busy) -> Result<Response, ServiceError> {
+    /// Sends a request with retries, and returns the response if it is a success.
+    async fn send(&self, make: &MakeRequest<'_>, busy: Busy) -> Result<Response, ServiceError> {
         self.masters.prefer_nearest().await;
         let begun = Instant::now();
         let (mut tries, mut busy_since, mut is_reported) = (0, None, false);
@@ -355,8 +357,12 @@ impl HttpClient {
     }
 
     /// Sends a request and parses its JSON response. A connection that is lost while reading the body is not retried.
-    async fn ask<T: DeserializeOwned>(&self, make: impl Fn() -> RequestBuilder, busy: Busy) -> Result<T, ServiceError> {
-        let body = self.ask_bytes(make, busy).await?;
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        make: impl Fn() -> RequestBuilder + Sync,
+        busy: Busy,
+    ) -> Result<T, ServiceError> {
+        let body = self.ask_bytes(&make, busy).await?;
         serde_json::from_slice(&body).map_err(|error| {
             let message = format!("read the answer of {}: {error}; is it a Quipu master of this version?", self.base());
             ServiceError::new(Code::BadAnswer, message)
@@ -364,7 +370,7 @@ impl HttpClient {
     }
 
     /// Like [`Self::ask`], but returns the raw response body.
-    async fn ask_bytes(&self, make: impl Fn() -> RequestBuilder, busy: Busy) -> Result<Bytes, ServiceError> {
+    async fn ask_bytes(&self, make: &MakeRequest<'_>, busy: Busy) -> Result<Bytes, ServiceError> {
         let response = self.send(make, busy).await?;
         let read = read_answer(self.base(), response);
         tokio::time::timeout(self.timeouts.request, read)

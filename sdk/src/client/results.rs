@@ -51,7 +51,7 @@ async fn open(client: &HttpClient, job: JobId, offset: u64) -> Result<Chunks, Se
         0 => format!("{JOBS_PATH}/{job}/results"),
         _ => format!("{JOBS_PATH}/{job}/results?offset={offset}"),
     };
-    let response = client.send(|| client.request(Method::GET, &path), Busy::Wait).await?;
+    let response = client.send(&|| client.request(Method::GET, &path), Busy::Wait).await?;
     Ok(response.bytes_stream().boxed())
 }
 

@@ -60,16 +60,12 @@ pub(super) async fn watch(client: HttpClient, job: JobId) -> Result<BoxStream<'s
 }
 
 async fn open(client: &HttpClient, job: JobId, last_id: &str) -> Result<Chunks, ServiceError> {
-    let response = client
-        .send(
-            || {
-                let request = client.request(Method::GET, &format!("{JOBS_PATH}/{job}/events"));
-                let request = request.header(ACCEPT, "text/event-stream");
-                if last_id.is_empty() { request } else { request.header("last-event-id", last_id) }
-            },
-            Busy::Wait,
-        )
-        .await?;
+    let make = || {
+        let request = client.request(Method::GET, &format!("{JOBS_PATH}/{job}/events"));
+        let request = request.header(ACCEPT, "text/event-stream");
+        if last_id.is_empty() { request } else { request.header("last-event-id", last_id) }
+    };
+    let response = client.send(&make, Busy::Wait).await?;
     Ok(response.bytes_stream().boxed())
 }
 

@@ -28,15 +28,15 @@ impl ClusterService for HttpClient {
     }
 
     async fn drain(&self, node: NodeId) -> Result<(), ServiceError> {
-        self.send(|| self.request(Method::POST, &format!("{NODES_PATH}/{node}:drain")), Busy::Wait).await.map(drop)
+        self.send(&|| self.request(Method::POST, &format!("{NODES_PATH}/{node}:drain")), Busy::Wait).await.map(drop)
     }
 
     async fn forget_node(&self, node: NodeId) -> Result<(), ServiceError> {
-        self.send(|| self.request(Method::POST, &format!("{NODES_PATH}/{node}:forget")), Busy::Wait).await.map(drop)
+        self.send(&|| self.request(Method::POST, &format!("{NODES_PATH}/{node}:forget")), Busy::Wait).await.map(drop)
     }
 
     async fn revoke_node(&self, node: NodeId) -> Result<(), ServiceError> {
-        self.send(|| self.request(Method::POST, &format!("{NODES_PATH}/{node}:revoke")), Busy::Wait).await.map(drop)
+        self.send(&|| self.request(Method::POST, &format!("{NODES_PATH}/{node}:revoke")), Busy::Wait).await.map(drop)
     }
 
     async fn scale(&self, bounds: ScaleBounds) -> Result<ScaleView, ServiceError> {
@@ -55,11 +55,11 @@ impl ClusterService for HttpClient {
 
     async fn change_master(&self, master: String, change: MasterChange) -> Result<(), ServiceError> {
         let path = format!("{MASTERS_PATH}/{master}:{}", change.name());
-        self.send(|| self.request(Method::POST, &path), Busy::Wait).await.map(drop)
+        self.send(&|| self.request(Method::POST, &path), Busy::Wait).await.map(drop)
     }
 
     async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
-        let response = self.send(|| self.request(Method::POST, BACKUP_PATH), Busy::Wait).await?;
+        let response = self.send(&|| self.request(Method::POST, BACKUP_PATH), Busy::Wait).await?;
         let base = self.base().clone();
         Ok(response.bytes_stream().map_err(move |error| RequestFailure::from_reqwest(&base, &error).error).boxed())
     }

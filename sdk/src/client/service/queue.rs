@@ -58,12 +58,12 @@ impl QueueService for HttpClient {
     }
 
     async fn cancel(&self, job: JobId) -> Result<(), ServiceError> {
-        self.send(|| self.request(Method::POST, &format!("{JOBS_PATH}/{job}:cancel")), Busy::Wait).await.map(drop)
+        self.send(&|| self.request(Method::POST, &format!("{JOBS_PATH}/{job}:cancel")), Busy::Wait).await.map(drop)
     }
 
     async fn forget(&self, job: JobId) -> Result<(), ServiceError> {
         let path = format!("{JOBS_PATH}/{job}");
-        self.send(|| self.request(Method::DELETE, &path), Busy::Wait).await.map(drop)
+        self.send(&|| self.request(Method::DELETE, &path), Busy::Wait).await.map(drop)
     }
 
     async fn change_jobs(&self, mut selection: JobSelection, change: JobChange) -> Result<ChangedJobs, ServiceError> {
@@ -81,6 +81,6 @@ impl QueueService for HttpClient {
         let scope = namespace.or(self.namespace.as_ref()).map(|namespace| format!("?namespace={namespace}"));
         let path =
             format!("{QUEUE_PATH}:{}{}", if paused { "pause" } else { "resume" }, scope.as_deref().unwrap_or_default());
-        self.send(|| self.request(Method::POST, &path), Busy::Wait).await.map(drop)
+        self.send(&|| self.request(Method::POST, &path), Busy::Wait).await.map(drop)
     }
 }

@@ -20,7 +20,7 @@ impl TokenService for HttpClient {
 
     async fn revoke_token(&self, token: TokenId) -> Result<(), ServiceError> {
         let path = format!("{TOKENS_PATH}/{token}");
-        self.send(|| self.request(Method::DELETE, &path), Busy::Wait).await.map(drop)
+        self.send(&|| self.request(Method::DELETE, &path), Busy::Wait).await.map(drop)
     }
 
     async fn add_join_token(&self, token: NewJoinToken) -> Result<IssuedJoinToken, ServiceError> {
