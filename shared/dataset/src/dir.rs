@@ -336,6 +336,17 @@ impl DatasetDir {
         }
     }
 
+    /// Checks with an empty object that this process may write to the object store.
+    pub(crate) fn check_writable(&self, run: &str) -> Result<(), DatasetError> {
+        if is_url(&self.root) && !self.is_unconditional {
+            let path = private_path(run, "probe");
+            self.stores.put(&self.at(&path), &[]).map_err(|error| DatasetError::write(&self.root, error))?;
+            // A user without delete permission can still append.
+            let _ = self.remove(&path);
+        }
+        Ok(())
+    }
+
     /// Checks that the object store honours conditional writes, and fails if not. Without them, two concurrent runs
     /// could both appear to commit.
     pub(crate) fn probe(&self, run: &str) -> Result<(), DatasetError> {

@@ -33,7 +33,13 @@ impl DatasetWriter {
         self.manifest_after(&manifest)?;
         let mut warnings = self.check_overlap(&manifest)?;
         warnings.extend(self.column_warning(&manifest));
-        self.check_conditions()?;
+        // Workers test conditional writes themselves. If this client were killed during that test, no job would exist
+        // to remove the test's object.
+        if self.options.direct && !self.is_on_worker {
+            self.dir.check_writable(&self.run.id)?;
+        } else {
+            self.check_conditions()?;
+        }
         // Ignore errors in removing the files of dead runs: this run does not depend on their removal, and
         // `quipu dataset clean` reports the errors.
         let _ = self.dir.reclaim();
