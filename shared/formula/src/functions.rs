@@ -253,7 +253,8 @@ pub(super) fn special_form(name: &str) -> Option<SpecialForm> {
 /// Returns the position of a function in [`FUNCTIONS`].
 pub fn function_index(name: &str) -> Option<usize> {
     let is_short = |info: &FunctionInfo| {
-        info.name.split_once("::").is_some_and(|(_, short)| short == name) && !info.name.starts_with(cells::MODULE)
+        let module = info.name.strip_suffix(name).and_then(|rest| rest.strip_suffix("::"));
+        module.is_some_and(|module| !module.contains(':')) && !info.name.starts_with(cells::MODULE)
     };
     FUNCTIONS.iter().position(|info| info.name == name).or_else(|| FUNCTIONS.iter().position(is_short))
 }
