@@ -8,6 +8,9 @@ use crate::arrays::{ArrayTile, Dtype, PerAxis, TileBuffer, TiledArray, Tiling, b
 use quipu_calc::engine::{ElementFormat, StridedCode, StridedScratch};
 use std::sync::Arc;
 
+/// From this size, a result and its inputs would not stay in the last cache of most processors.
+const UNCACHED_BYTES_MIN: usize = 12 << 20;
+
 /// An input column and its array. The array is `None` for a scalar, whose value is in the column.
 pub(super) type TileInput<'a> = (TileColumn<'a>, Option<TiledArray<'a>>);
 
@@ -19,6 +22,8 @@ pub(super) struct FusedCall {
     pub(super) dtype: Dtype,
     /// Whether the code can write to `out`. It can write to a buffer if not, or if `out` overlaps an input.
     pub(super) is_direct: bool,
+    /// Whether `out` is large, and overlaps no input.
+    is_uncached: bool,
 }
 
 /// The elements of one input or result in one tile.
@@ -31,6 +36,7 @@ enum RunElements<'a> {
 /// The arguments of the compiled code for one tile. They borrow the buffers that they point to.
 pub(super) struct TileRuns<'a> {
     code: &'a StridedCode,
+    is_uncached: bool,
     tiling: &'a Tiling<'a>,
     tile: &'a ArrayTile,
     memory: PerColumn<RunElements<'a>>,
@@ -71,7 +77,8 @@ impl FusedCall {
         formats.extend(program.has_mask().then_some(Dtype::Bool.format()));
         let code = program.code(&formats, tiling.order.rows)?;
         let is_direct = direct.is_some() && (!overlaps || code.can_overwrite_input());
-        Some(Self { code, in_place, dtype, is_direct })
+        let is_uncached = !overlaps && tiling.order.rows * dtype.size() >= UNCACHED_BYTES_MIN;
+        Some(Self { code, in_place, dtype, is_direct, is_uncached })
     }
 
     /// Copies the inputs that need it. Without `out`, the results go to `results`. `mask` is empty unless the program
@@ -107,7 +114,7 @@ impl FusedCall {
         if !mask.is_empty() {
             memory.push(RunElements::Linear(mask[..tile.rows].as_mut_ptr(), 1));
         }
-        Some(TileRuns { code: &self.code, tiling, tile, memory })
+        Some(TileRuns { code: &self.code, is_uncached: self.is_uncached && out.is_some(), tiling, tile, memory })
     }
 }
 
@@ -123,6 +130,7 @@ impl TileRuns<'_> {
         let rows = self.tiling.run_rows(self.tile);
         let mut position = PerAxis::from_slice(&self.tile.origin);
         let mut starts = PerColumn::from_elem(std::ptr::null_mut(), self.memory.len());
+        let run = if self.is_uncached { StridedCode::run_uncached } else { StridedCode::run };
         (0..self.tile.rows).step_by(rows).all(|first| {
             for (start, memory) in starts.iter_mut().zip(&self.memory) {
                 *start = match memory {
@@ -133,7 +141,7 @@ impl TileRuns<'_> {
             self.tiling.next_run(self.tile, &mut position);
             // SAFETY: `run_format` has checked the strides and the alignment of the arrays, and each buffer holds the
             // tile. `out` is written only if it overlaps no input, or if the code may overwrite those that it trails.
-            unsafe { self.code.run(scratch, &starts, rows) }
+            unsafe { run(self.code, scratch, &starts, rows) }
         })
     }
 }

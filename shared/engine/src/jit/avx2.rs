@@ -37,7 +37,7 @@ pub(super) fn is_supported() -> bool {
 }
 
 /// Returns a position-independent function that runs `loops`.
-pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
+pub(super) fn encode(loops: &[VectorLoop], is_uncached: bool) -> Result<Vec<u8>, DynasmError> {
     let mut code = Assembler::new(0);
     for (index, VectorLoop { vectors, body, .. }) in loops.iter().enumerate() {
         let (start, test) = (code.new_dynamic_label(), code.new_dynamic_label());
@@ -59,6 +59,11 @@ pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
             }
             match *instruction {
                 VectorInstruction::Load(register, address) => load(&mut code, register, address),
+                VectorInstruction::Store(VectorAddress::Column { vector, format: Some(_), .. }, from)
+                    if is_uncached =>
+                {
+                    emit!(code; vmovntpd [rax + vector_offset(vector)], Ry(from));
+                }
                 VectorInstruction::Store(address, register) => store(&mut code, address, register),
                 VectorInstruction::Apply(target, operation, operands) => apply(&mut code, target, operation, operands),
             }
@@ -68,6 +73,9 @@ pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
             // Handle leftover rows with one more iteration, which overlaps the previous one.
             emit!(code; add r8, rsi; sub r8, bytes; test rsi, rsi; mov esi, bytes; jnz =>start);
         }
+    }
+    if is_uncached {
+        emit!(code; sfence);
     }
     emit!(code; vzeroupper; ret);
     code.finalize()

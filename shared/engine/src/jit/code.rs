@@ -58,7 +58,7 @@ impl MachineCode {
             frame_vectors = loops.iter().fold(frame_vectors, |most, own| most.max(own.frame_vectors));
             bytes.resize(bytes.len().next_multiple_of(LINE_BYTES), 0);
             entries.push(bytes.len());
-            bytes.extend(encoder::encode(&loops)?);
+            bytes.extend(encoder::encode(&loops, options.is_uncached)?);
         }
         let memory = load(&bytes).map_err(JitError::Memory)?;
         Ok(Self { memory, entries, constants, frame_words: frame_vectors * VECTOR_ROWS, can_fail })

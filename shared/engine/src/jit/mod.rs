@@ -100,11 +100,21 @@ pub(crate) struct CodeOptions {
     pub formats: Vec<ElementFormat>,
     /// Whether speculative code supports factors and dividends of up to 64 bits, at the cost of more instructions.
     pub has_large_ints: bool,
+    /// Whether the only result, which must be a slice, is written with non-temporal stores. Each call must then cover
+    /// whole cache lines of it.
+    pub is_uncached: bool,
 }
 
 impl From<Checks> for CodeOptions {
     fn from(checks: Checks) -> Self {
-        Self { checks, uniform: Vec::new(), sums: false, formats: Vec::new(), has_large_ints: false }
+        Self {
+            checks,
+            uniform: Vec::new(),
+            sums: false,
+            formats: Vec::new(),
+            has_large_ints: false,
+            is_uncached: false,
+        }
     }
 }
 

@@ -28,7 +28,7 @@ pub(super) fn is_supported() -> bool {
 }
 
 /// Returns a position-independent function that runs `loops`.
-pub(super) fn encode(loops: &[VectorLoop]) -> Result<Vec<u8>, DynasmError> {
+pub(super) fn encode(loops: &[VectorLoop], _is_uncached: bool) -> Result<Vec<u8>, DynasmError> {
     let mut code = Assembler::new(0);
     for (index, VectorLoop { vectors, body, .. }) in loops.iter().enumerate() {
         let (start, test) = (code.new_dynamic_label(), code.new_dynamic_label());

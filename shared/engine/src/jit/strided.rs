@@ -6,6 +6,7 @@
 use super::{Checks, CodeOptions, Compiled, ElementFormat, PASS_ROWS, Scratch, encoder};
 use crate::lanes::Lanes;
 use quipu_ir::TypedFormula;
+use quipu_kernel::prefetch::LINE_BYTES;
 use smallvec::SmallVec;
 use std::ops::Range;
 use std::slice::from_raw_parts;
@@ -13,6 +14,8 @@ use std::sync::OnceLock;
 
 /// After the code for small ints fails, this many runs go directly to the code for large ints.
 const LARGE_RUNS: u32 = 32;
+/// With fewer rows, completing non-temporal stores takes longer than they save.
+const UNCACHED_ROWS_MIN: usize = 1024;
 
 /// A formula that is compiled for arrays. It assumes that divisors and the ints in conversions are below 2^49,
 /// and reports a failure if they are not.
@@ -22,6 +25,8 @@ pub struct StridedCode {
     small: Compiled,
     /// The code for large factors and dividends, which is compiled when `small` first fails.
     large: OnceLock<Option<Compiled>>,
+    /// Like `small`, with non-temporal stores.
+    uncached: OnceLock<Option<Compiled>>,
 }
 
 /// The buffers of one thread for [`StridedCode::run`].
@@ -47,7 +52,7 @@ impl StridedCode {
         let uniform = inputs.iter().map(|input| input.stride == 0).collect();
         let options = CodeOptions { uniform, formats: formats.to_vec(), ..Checks::Speculative.into() };
         let small = Compiled::with_options(formula, options).ok()?;
-        Some(Self { formula: formula.clone(), small, large: OnceLock::new() })
+        Some(Self { formula: formula.clone(), small, large: OnceLock::new(), uncached: OnceLock::new() })
     }
 
     /// Returns whether the result may overwrite an input. The code must be infallible, since a retry needs the input.
@@ -76,6 +81,39 @@ impl StridedCode {
         let large = self.large.get_or_init(|| Compiled::with_options(&self.formula, options()).ok());
         scratch.large_runs = scratch.large_runs.checked_sub(1).unwrap_or(LARGE_RUNS);
         large.as_ref().is_some_and(run)
+    }
+
+    /// Like [`Self::run`], for arrays that exceed the caches. Where it can, it writes the result without loading its old
+    /// contents from memory.
+    ///
+    /// # Safety
+    /// As for [`Self::run`], but the result must overlap no input.
+    pub unsafe fn run_uncached(&self, scratch: &mut StridedScratch, arrays: &[*mut u8], rows: usize) -> bool {
+        const { assert!((PASS_ROWS * size_of::<u64>()).is_multiple_of(LINE_BYTES)) };
+        let (small, buffers) = (&self.small, &mut scratch.buffers);
+        let start = arrays[small.inputs].addr();
+        let options = || CodeOptions { is_uncached: true, ..small.options.clone() };
+        if matches!(small.options.formats[small.inputs..], [only] if only.is_slice())
+            && start.is_multiple_of(size_of::<u64>())
+            && rows >= UNCACHED_ROWS_MIN
+            && small.plan.slots == 0
+            && scratch.large_runs == 0
+            && let Some(uncached) = self.uncached.get_or_init(|| Compiled::with_options(&self.formula, options()).ok())
+        {
+            let first = start.wrapping_neg() % LINE_BYTES / size_of::<u64>() + PASS_ROWS;
+            let end = rows - (rows - first) % PASS_ROWS - PASS_ROWS;
+            buffers.prepare(uncached);
+            buffers.prepare(small);
+            for (code, own) in [(small, 0..first), (uncached, first..end), (small, end..rows)] {
+                // SAFETY: the caller's guarantees apply, and `first..end` covers whole lines of the result.
+                unsafe { code.strided_chunks(buffers, arrays, own) };
+            }
+            if !buffers.has_failed() {
+                return true;
+            }
+        }
+        // SAFETY: the caller's guarantees apply.
+        unsafe { self.run(scratch, arrays, rows) }
     }
 }
 
