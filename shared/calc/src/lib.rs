@@ -39,6 +39,8 @@ pub use quipu_formula as formula;
 pub use quipu_ir as ir;
 #[doc(hidden)]
 pub use quipu_kernel::cores;
+#[doc(hidden)]
+pub use quipu_kernel::prefetch;
 pub use quipu_kernel::{budget, calendar, decimal, math, memory, syntax};
 pub use quipu_reduce as reduce;
 pub use quipu_spec::block::RowError;

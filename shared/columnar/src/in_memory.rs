@@ -75,12 +75,17 @@ impl MemoryTable {
     /// Returns the nulls of some [stored](Self::stored) rows of a column, including the NaNs that stand for null.
     pub fn nulls_of(&self, column: usize, rows: &ArrayRef) -> Option<NullBuffer> {
         let numbers = match rows.data_type() {
-            _ if !self.nan_as_null.contains(&column) => None,
+            _ if !self.is_nan_null(column) => None,
             DataType::Float64 => numbers_among::<_, i64>(rows.as_primitive::<Float64Type>().values()),
             DataType::Float32 => numbers_among::<_, i32>(rows.as_primitive::<Float32Type>().values()),
             _ => None,
         };
         NullBuffer::union(rows.nulls(), numbers.as_ref())
+    }
+
+    /// Returns whether NaN stands for null in a column.
+    pub fn is_nan_null(&self, column: usize) -> bool {
+        self.nan_as_null.contains(&column)
     }
 
     /// Returns the schema.

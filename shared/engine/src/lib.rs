@@ -17,6 +17,8 @@
 mod calls;
 mod dictionary;
 mod elements;
+#[cfg(feature = "jit")]
+mod fused;
 mod grid;
 mod inputs;
 mod interpreter;
@@ -85,6 +87,8 @@ pub struct Engine {
     registers: Registers,
     #[cfg(feature = "jit")]
     scratch: jit::Scratch,
+    #[cfg(feature = "jit")]
+    fused: Option<Box<fused::FusedRun>>,
     widened: Widened,
     grid: Option<Box<grid::GridRun>>,
     scaled_misses: u32,
@@ -141,6 +145,8 @@ impl Engine {
             registers,
             #[cfg(feature = "jit")]
             scratch: jit::Scratch::default(),
+            #[cfg(feature = "jit")]
+            fused: None,
             widened: Widened::default(),
             grid: None,
             scaled_misses: 0,

@@ -61,6 +61,8 @@ pub struct Plan {
     /// The compiled code: index 0 has failure checks, and index 1 has none.
     #[cfg(feature = "jit")]
     compiled: [OnceLock<Option<Compiled>>; 2],
+    #[cfg(feature = "jit")]
+    pub(super) fused: super::fused::FusedCache,
 }
 
 impl Plan {
@@ -124,6 +126,8 @@ impl Plan {
             job_rows: 0,
             #[cfg(feature = "jit")]
             compiled: Default::default(),
+            #[cfg(feature = "jit")]
+            fused: Default::default(),
         };
         let scaled = if plan.interpreter.is_some() { plan.vectorised().and_then(TypedFormula::scaled) } else { None };
         plan.scaled = scaled.and_then(|scaled| Self::from_typed(scaled, &plan)).map(Box::new);
@@ -165,6 +169,8 @@ impl Plan {
             job_rows: like.job_rows,
             #[cfg(feature = "jit")]
             compiled: Default::default(),
+            #[cfg(feature = "jit")]
+            fused: Default::default(),
         })
     }
 

@@ -7,7 +7,7 @@ use super::{Engine, Plan};
 use bytemuck::cast_slice;
 use multiversion::multiversion;
 use quipu_formula::FormulaType;
-use quipu_ir::RegisterType;
+use quipu_ir::{RegisterType, TypedFormula};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::ColumnType;
 use smallvec::SmallVec;
@@ -70,21 +70,36 @@ impl Plan {
         }
     }
 
-    /// Builds a plan of [`quipu_ir::TypedFormula::masked`] for [`Engine::evaluate_masked_slices`]. Returns `None`
+    /// Builds a plan of [`TypedFormula::masked`] for [`Engine::evaluate_masked_slices`]. Returns `None`
     /// unless the formula is vectorised and uses only 64-bit values.
     #[doc(hidden)]
     pub fn masked(&self, columns: &[(RegisterType, bool)], wants_mask: bool) -> Option<Self> {
+        Self::joined(self.maskable()?.masked(columns, wants_mask), self)
+    }
+
+    /// Returns the intermediate representation, if [`TypedFormula::masked`] accepts it.
+    pub(super) fn maskable(&self) -> Option<&TypedFormula> {
         let typed =
             self.vectorised().filter(|typed| !typed.defers() && !typed.has_texts() && typed.tests().is_empty())?;
         let has_bits = |program: &Interpreted| matches!(program, Interpreted::Bits(_));
-        if !has_bits(self.interpreter()?) || !self.nulls().is_none_or(has_bits) {
-            return None;
-        }
-        Self::joined(typed.masked(columns, wants_mask), self)
+        (has_bits(self.interpreter()?) && self.nulls().is_none_or(has_bits)).then_some(typed)
     }
 }
 
 impl Engine {
+    /// Like [`Self::evaluate_slices`] from row 0, but compiles at once, which pays for a long column. In the columns that
+    /// `nan_is_null` marks, NaN is null. A null result is NaN, 0 or false.
+    ///
+    /// Returns false if a row may fail or there is no code. The caller must then evaluate the rows in another way.
+    #[doc(hidden)]
+    #[cfg_attr(not(feature = "jit"), allow(unused_variables))]
+    pub fn evaluate_fused(&mut self, columns: &[InputSlice<'_>], nan_is_null: &[bool], out: &mut [u8]) -> bool {
+        #[cfg(feature = "jit")]
+        return super::fused::evaluate(self, columns, nan_is_null, out);
+        #[cfg(not(feature = "jit"))]
+        false
+    }
+
     /// Evaluates the rows from `first_row` on into `out`, which has one byte per boolean, or eight aligned bytes per number.
     ///
     /// Returns false if a row fails or the plan has no [`Plan::slice_type`]. [`Self::evaluate`] then reports the cause.

@@ -3,6 +3,7 @@
 use arrow_buffer::Buffer;
 use bytemuck::{Pod, cast_slice_mut};
 use parking_lot::Mutex;
+use quipu_calc::prefetch::LINE_BYTES;
 use std::collections::VecDeque;
 use std::ptr::NonNull;
 use std::sync::Arc;
@@ -42,7 +43,7 @@ impl SpareBuffers {
     }
 }
 
-/// A buffer that starts with arbitrary values.
+/// A buffer that is aligned to a cache line, and starts with arbitrary values.
 pub struct ResultBuffer {
     units: Vec<Unit>,
     bytes: usize,
@@ -50,19 +51,20 @@ pub struct ResultBuffer {
 
 impl ResultBuffer {
     pub fn new(bytes: usize) -> Self {
-        let len = bytes.div_ceil(size_of::<Unit>());
+        let len = (bytes + LINE_BYTES).div_ceil(size_of::<Unit>());
         let spare = if bytes < RECYCLED_BYTES_MIN { None } else { SPARE.try_lock().and_then(|mut all| all.take(len)) };
         // With a margin, the buffer also serves slightly longer results.
         Self { units: spare.unwrap_or_else(|| with_huge_pages(len + len / 32)), bytes }
     }
 
     pub fn values_mut<T: Pod>(&mut self) -> &mut [T] {
-        &mut cast_slice_mut(&mut self.units)[..self.bytes / size_of::<T>()]
+        let skipped = self.units.as_ptr().addr().wrapping_neg() % LINE_BYTES / size_of::<Unit>();
+        &mut cast_slice_mut(&mut self.units[skipped..])[..self.bytes / size_of::<T>()]
     }
 
     /// Returns an Arrow buffer with these values. Its memory is recycled when its last user drops it.
     pub fn finish(mut self) -> Buffer {
-        let start = NonNull::new(self.units.as_mut_ptr().cast()).expect("a vector's pointer is not null");
+        let start = NonNull::from(self.values_mut::<u8>()).cast();
         #[allow(unsafe_code, reason = "Arrow has no safe way to own another allocation")]
         // SAFETY: the vector has at least `bytes` initialised bytes, and is not used again until the buffer drops it.
         unsafe {

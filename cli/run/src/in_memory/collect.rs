@@ -5,9 +5,11 @@ use crate::hosted::CollectedRows;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, make_array, new_empty_array};
+use arrow_buffer::bit_chunk_iterator::UnalignedBitChunk;
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer, NullBufferBuilder};
 use arrow_schema::{DataType, Fields, Schema};
 use arrow_select::concat::concat;
+use multiversion::multiversion;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -42,6 +44,17 @@ pub(super) struct ShardCollector<'a> {
     first_row: u64,
     mask: Option<&'a mut [u64]>,
     blocks: &'a mut Vec<CollectedBlock>,
+}
+
+/// Counts the set bits. Arrow uses the processor's instruction for that only if the build targets it.
+#[multiversion(targets("x86_64+avx2+popcnt"))]
+pub fn count_kept(mask: &BooleanBuffer) -> usize {
+    let words = UnalignedBitChunk::new(mask.values(), mask.offset(), mask.len());
+    let mut count = (words.prefix().unwrap_or(0).count_ones() + words.suffix().unwrap_or(0).count_ones()) as usize;
+    for word in words.chunks() {
+        count = count.wrapping_add(word.count_ones() as usize);
+    }
+    count
 }
 
 impl RowCollector {
@@ -84,7 +97,7 @@ impl RowCollector {
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         let batch = RecordBatch::try_new_with_options(Arc::new(Schema::new(self.fields)), columns, &options).ok()?;
         let mask = self.mask.map(|words| BooleanBuffer::new(Buffer::from_vec(words), 0, self.rows.len()));
-        let kept = mask.as_ref().map_or(rows, BooleanBuffer::count_set_bits);
+        let kept = mask.as_ref().map_or(rows, count_kept);
         (kept == rows).then_some(CollectedRows { batch, mask })
     }
 
@@ -136,13 +149,22 @@ impl ShardCollector<'_> {
         self.push(rows, columns);
     }
 
-    /// Appends the `kept` rows of the block that begins at `first_row`. Its numeric values must already be in `spaces`.
-    pub(super) fn push_block(&mut self, first_row: u64, kept: &BooleanBuffer, mut columns: Vec<CollectedColumn>) {
+    /// Appends the `kept` rows of a block, or else all. Its numeric values must already be in `spaces`.
+    pub(super) fn push_block(
+        &mut self,
+        block: &Range<u64>,
+        kept: Option<BooleanBuffer>,
+        mut columns: Vec<CollectedColumn>,
+    ) {
+        let len = (block.end - block.start) as usize;
+        let Some(kept) = kept.or_else(|| self.mask.is_some().then(|| BooleanBuffer::new_set(len))) else {
+            return self.push(len, columns);
+        };
         if let Some(mask) = &mut self.mask {
-            let words = &mut mask[(first_row - self.first_row) as usize / 64..][..kept.len().div_ceil(64)];
+            let words = &mut mask[(block.start - self.first_row) as usize / 64..][..len.div_ceil(64)];
             words.iter_mut().zip(kept.bit_chunks().iter_padded()).for_each(|(to, from)| *to = from);
         }
-        let rows = kept.count_set_bits();
+        let rows = count_kept(&kept);
         if rows < kept.len() && !columns.is_empty() {
             let offsets = Vec::from_iter(kept.set_indices());
             for space in self.spaces.iter_mut().flatten() {

@@ -72,7 +72,11 @@ fn caseless(text: &str) -> impl Iterator<Item = char> {
 /// Returns the letters and digits of a name, which all of its spellings share.
 fn fold<'a>(name: &str, buffer: &'a mut String) -> &'a str {
     buffer.clear();
-    buffer.extend(caseless(name).filter(|c| c.is_alphanumeric()));
+    if name.is_ascii() {
+        buffer.extend(name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()));
+    } else {
+        buffer.extend(caseless(name).filter(|c| c.is_alphanumeric()));
+    }
     buffer
 }
 
@@ -103,7 +107,9 @@ impl Mentions {
     /// Returns whether consecutive words of a text make up the folded `name`.
     fn has(&self, name: &str) -> bool {
         let begins_at = |start: &usize| {
-            self.folded[*start..].starts_with(name) && self.boundaries.binary_search(&(start + name.len())).is_ok()
+            // Most names differ in their first byte, which is found faster without a call of `memcmp`.
+            self.folded.as_bytes()[*start..].iter().zip(name.as_bytes()).all(|(a, b)| a == b)
+                && self.boundaries.binary_search(&(start + name.len())).is_ok()
         };
         self.boundaries.iter().any(begins_at)
     }

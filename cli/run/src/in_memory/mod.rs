@@ -13,13 +13,16 @@ mod nulls;
 mod outline;
 mod shards;
 mod slices;
+mod stores;
 mod sums;
 mod texts;
 mod windows;
 
 pub use buffer::ResultBuffer;
+pub use collect::count_kept;
 pub use columns::{ColumnNeed, column_needs};
 pub use shards::ShardThreads;
+pub use stores::UncachedStores;
 
 use crate::host::CommandHost;
 use crate::hosted::{HostedCommand, HostedOutput, context_of, terminal_of};

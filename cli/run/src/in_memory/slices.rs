@@ -26,7 +26,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The number of rows that are evaluated together. A few columns of this length fit in the L2 cache.
-const CHUNK_ROWS: u64 = 2 * BLOCK_ROWS;
+const CHUNK_ROWS: u64 = 4 * BLOCK_ROWS;
+/// From this many rows in the table, compiling a formula takes less time than it saves in one job, and a
+/// column exceeds the L2 cache.
+const LONG_ROWS_MIN: u64 = 200_000;
 
 /// What one shard keeps for one step.
 #[derive(Default)]
@@ -38,8 +41,14 @@ struct StepState {
     is_read: bool,
     /// Whether the step is a column of strings that a test reads.
     is_tested: bool,
-    /// Whether a formula needs to know which NaNs stand for null.
+    /// Whether a formula other than the condition needs to know which NaNs stand for null.
     needs_nulls: bool,
+    /// Whether an inexact condition needs to know that.
+    decides_by_nulls: bool,
+    /// For a condition whose compiled code looks for nulls, the columns in which NaN is null. Otherwise empty.
+    nan_is_null: Vec<bool>,
+    /// Whether that code has computed the current rows, and they have no other nulls.
+    is_exact: bool,
     /// The current rows of a column or a window function.
     array: Option<ArrayRef>,
     /// A buffer for computed values that are not part of the result.
@@ -68,14 +77,14 @@ impl SliceRun<'_> {
             let mut nulls = self.nulls(&states)?;
             self.input.control.check().ok()?;
             let kept = match self.plan.condition {
-                None => BooleanBuffer::new_set((own.end - own.start) as usize),
-                Some(step) => self.kept(step, booleans[step].take()?, &mut states, &nulls)?,
+                None => None,
+                Some(step) => Some(self.kept(step, booleans[step].take()?, &mut states, &nulls)?),
             };
             let column = |step: &usize| match (booleans[*step].take(), nulls[*step].take()) {
                 (Some(values), nulls) => CollectedColumn::Array(Arc::new(BooleanArray::new(values, nulls))),
                 (None, nulls) => CollectedColumn::Written(nulls),
             };
-            out.push_block(own.start, &kept, self.plan.outputs[..out.fields.len()].iter().map(column).collect());
+            out.push_block(&own, kept, self.plan.outputs[..out.fields.len()].iter().map(column).collect());
             self.input.control.add_rows(own.end - own.start);
             rows.start = own.end;
         }
@@ -86,7 +95,7 @@ impl SliceRun<'_> {
         let mut states = Vec::<StepState>::new();
         for (index, step) in self.plan.steps.iter().enumerate() {
             let mut output = self.plan.outputs[..out.fields.len()].iter().position(|own| *own == index);
-            let mut engine = None;
+            let (mut engine, mut nan_is_null) = (None, Vec::new());
             if let SliceStep::Formula(plan, reads) = step {
                 let ty = arrow_type(plan.slice_type()?);
                 if output.is_some_and(|column| *out.fields[column].data_type() != ty) {
@@ -104,16 +113,33 @@ impl SliceRun<'_> {
                 }
                 let typed = plan.vectorised()?;
                 for (column, read) in reads.iter().enumerate() {
-                    let is_required = self.plan.condition == Some(index) && self.plan.required.contains(read);
                     states[self.origin(*read)].is_read |= engine.is_some();
-                    states[*read].needs_nulls |= !(is_required && is_false_for_nan(typed, column));
+                    if self.plan.condition == Some(index) {
+                        states[*read].decides_by_nulls |=
+                            !(self.plan.required.contains(read) && is_false_for_nan(typed, column));
+                    } else {
+                        states[*read].needs_nulls = true;
+                    }
+                }
+                if self.plan.condition == Some(index) {
+                    nan_is_null = self.nan_columns(reads, &states).unwrap_or_default();
                 }
             } else if let SliceStep::Test(read, ..) = step {
                 states[*read].is_tested = true;
             }
-            states.push(StepState { engine, output, ..StepState::default() });
+            states.push(StepState { engine, output, nan_is_null, ..StepState::default() });
         }
         Some(states)
+    }
+
+    /// Returns in which of the condition's columns NaN is null, if that matters and they are all columns of the table.
+    fn nan_columns(&self, reads: &[usize], states: &[StepState]) -> Option<Vec<bool>> {
+        let flag = |read: &usize| {
+            let SliceStep::Column { index, .. } = self.plan.steps[*read] else { return None };
+            Some(self.input.table.is_nan_null(index))
+        };
+        let flags = reads.iter().map(flag).collect::<Option<Vec<_>>>()?;
+        reads.iter().zip(&flags).any(|(read, flag)| *flag && states[*read].decides_by_nulls).then_some(flags)
     }
 
     /// Returns the step whose values `step` copies, directly or not, or else `step` itself.
@@ -130,7 +156,7 @@ impl SliceRun<'_> {
         if let ShardValues::Sums(calls) = self.scan_named(name)? { calls.get(*call) } else { None }
     }
 
-    /// Runs all steps as if no value were null. Returns the values of those that compute booleans.
+    /// Runs all steps but an exact condition as if no value were null. Returns the values of those that compute booleans.
     fn evaluate(
         &self,
         rows: &Range<u64>,
@@ -140,6 +166,7 @@ impl SliceRun<'_> {
         let len = (rows.end - rows.start) as usize;
         let mut spaces = Vec::from_iter(out.spaces.iter_mut().map(|space| Some(&mut space.as_mut()?[..len])));
         let (mut values, mut booleans) = (Vec::<InputSlice<'_>>::with_capacity(states.len()), vec![None; states.len()]);
+        let (is_long, mut has_null_masks) = (self.input.table.rows() >= LONG_ROWS_MIN, false);
         for ((step, state), booleans) in self.plan.steps.iter().zip(states).zip(&mut booleans) {
             let StepState { engine, output, is_read, is_tested, array, scratch, sums: (last, nulls), .. } = state;
             let space = output.and_then(|column| spaces[column].take());
@@ -155,15 +182,18 @@ impl SliceRun<'_> {
                     InputSlice::Boolean(flags)
                 }
                 SliceStep::Column { index, ty, .. } => {
-                    slice_of(array.insert(readable(self.input.table.stored(*index, rows)?, *ty)?))
+                    let array = array.insert(readable(self.input.table.stored(*index, rows)?, *ty)?);
+                    has_null_masks |= array.null_count() > 0;
+                    slice_of(array)
                 }
                 SliceStep::Window(name, call, ty) => match self.scan_named(name)? {
                     ShardValues::Held(held) => {
                         slice_of(array.insert(readable(held.column_of_rows(*call, rows)?, *ty)?))
                     }
                     ShardValues::Sums(calls) => {
+                        let is_final = space.is_some() && !*is_read && self.plan.condition.is_none();
                         let space = space.unwrap_or_else(|| resized(scratch, len));
-                        *nulls = calls[*call].write(rows, last, cast_slice_mut(space));
+                        *nulls = calls[*call].write(rows, last, cast_slice_mut(space), is_long && is_final);
                         InputSlice::Bits(space)
                     }
                 },
@@ -177,13 +207,19 @@ impl SliceRun<'_> {
                 SliceStep::RowNumber | SliceStep::Unused => InputSlice::Repeated(0),
                 SliceStep::Formula(plan, reads) => {
                     let (engine, columns) = (engine.as_mut()?, Vec::from_iter(reads.iter().map(|read| values[*read])));
+                    let nan_is_null = if has_null_masks { &[] } else { &state.nan_is_null[..] };
+                    let mut compute = |out: &mut [u8]| {
+                        let is_fused = is_long && engine.evaluate_fused(&columns, nan_is_null, out);
+                        state.is_exact = is_fused && !nan_is_null.is_empty();
+                        is_fused || engine.evaluate_slices(&columns, 0, out)
+                    };
                     if plan.slice_type()? == ColumnType::Boolean {
                         let flags = &mut cast_slice_mut::<_, u8>(resized(scratch, len.div_ceil(8)))[..len];
-                        *booleans = Some(engine.evaluate_slices(&columns, 0, flags).then(|| packed_flags(flags))?);
+                        *booleans = Some(compute(flags).then(|| packed_flags(flags))?);
                         InputSlice::Boolean(flags)
                     } else {
                         let space = space.unwrap_or_else(|| resized(scratch, len));
-                        engine.evaluate_slices(&columns, 0, cast_slice_mut(space)).then_some(InputSlice::Bits(space))?
+                        compute(cast_slice_mut(space)).then_some(InputSlice::Bits(space))?
                     }
                 }
             };
@@ -192,19 +228,23 @@ impl SliceRun<'_> {
         Some(booleans)
     }
 
-    /// Returns the nulls of each step, or `None` if a null may have a result that is not null. For the condition, they
-    /// are the rows in which it reads a null.
+    /// Returns the nulls of each step, or `None` if a null may have a result that is not null. For an inexact
+    /// condition, they are the rows in which it reads a null.
     fn nulls(&self, states: &[StepState]) -> Option<Vec<Option<NullBuffer>>> {
         let mut all = Vec::<Option<NullBuffer>>::with_capacity(states.len());
-        for (step, StepState { array, needs_nulls, sums, .. }) in self.plan.steps.iter().zip(states) {
+        let has_exact_condition = states.iter().any(|state| state.is_exact);
+        for (step, StepState { array, needs_nulls, decides_by_nulls, is_exact, sums, .. }) in
+            self.plan.steps.iter().zip(states)
+        {
+            let needs_nulls = *needs_nulls || (*decides_by_nulls && !has_exact_condition);
             let mut nulls = None;
             match step {
-                SliceStep::Column { index, is_filled, .. } if *needs_nulls || *is_filled => {
+                SliceStep::Column { index, is_filled, .. } if needs_nulls || *is_filled => {
                     nulls = self.input.table.nulls_of(*index, array.as_ref()?);
                 }
                 SliceStep::Window(..) if array.is_none() => nulls.clone_from(&sums.1),
                 SliceStep::Column { .. } | SliceStep::Window(..) => nulls = array.as_ref()?.nulls().cloned(),
-                SliceStep::Formula(plan, reads) => {
+                SliceStep::Formula(plan, reads) if !is_exact => {
                     for (column, step) in reads.iter().enumerate().filter(|(_, step)| all[**step].is_some()) {
                         if !is_strict(plan, column) && self.plan.condition != Some(all.len()) {
                             return None;
@@ -212,7 +252,7 @@ impl SliceRun<'_> {
                         nulls = NullBuffer::union(nulls.as_ref(), all[*step].as_ref());
                     }
                 }
-                SliceStep::RowNumber | SliceStep::Test(..) | SliceStep::Unused => {}
+                SliceStep::Formula(..) | SliceStep::RowNumber | SliceStep::Test(..) | SliceStep::Unused => {}
             }
             let nulls = nulls.filter(|nulls| nulls.null_count() > 0);
             if nulls.is_some() && matches!(step, SliceStep::Column { is_filled: true, .. }) {
@@ -247,7 +287,7 @@ impl SliceRun<'_> {
         let (earlier, own) = states.split_at_mut(step);
         // A required column may not have been searched for NaN yet.
         let complete = |read: &usize| match (&self.plan.steps[*read], &earlier[*read]) {
-            (SliceStep::Column { index, .. }, StepState { needs_nulls: false, array: Some(array), .. }) => {
+            (SliceStep::Column { index, .. }, StepState { decides_by_nulls: false, array: Some(array), .. }) => {
                 self.input.table.nulls_of(*index, array)
             }
             _ => nulls[*read].clone(),

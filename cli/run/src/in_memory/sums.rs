@@ -1,11 +1,13 @@
 //! Running sums of ints, which shards compute in parallel: each needs only the total of the rows before it.
 
+use super::UncachedStores;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, ArrayRef, Int64Array};
 use arrow_buffer::{BooleanBuffer, NullBuffer, ScalarBuffer};
 use arrow_schema::DataType;
 use multiversion::multiversion;
+use quipu_calc::prefetch::LINE_BYTES;
 use quipu_calc::windows::{WindowCall, WindowFunction, WindowPass, WindowScan};
 use quipu_spec::job::JobKind;
 use std::ops::Range;
@@ -78,13 +80,34 @@ impl ShardSums {
     }
 
     /// Writes the sums of `rows`, and returns their nulls. `last` carries the sum from the shard's preceding rows.
+    /// With `is_uncached`, the sums bypass the CPU caches.
     #[inline(never)]
-    pub(super) fn write(&self, rows: &Range<u64>, last: &mut Option<i64>, out: &mut [i64]) -> Option<NullBuffer> {
+    pub(super) fn write(
+        &self,
+        rows: &Range<u64>,
+        last: &mut Option<i64>,
+        out: &mut [i64],
+        is_uncached: bool,
+    ) -> Option<NullBuffer> {
+        const LINE_ROWS: usize = LINE_BYTES / size_of::<i64>();
         let (first, mut sum) = ((rows.start - self.first_row) as usize, last.unwrap_or(self.start));
-        for (cell, term) in out.iter_mut().zip(&self.terms[first..]) {
-            sum = sum.wrapping_add(*term);
-            *cell = sum;
+        let mut add = |term: i64| {
+            sum = sum.wrapping_add(term);
+            sum
+        };
+        let mut done = 0;
+        if is_uncached && out.as_ptr().addr().is_multiple_of(LINE_BYTES) {
+            let (lines, mut stores) = (out.as_chunks_mut::<LINE_ROWS>().0, UncachedStores::default());
+            done = lines.len() * LINE_ROWS;
+            for (line, terms) in lines.iter_mut().zip(self.terms[first..].as_chunks::<LINE_ROWS>().0) {
+                let mut sums = *terms;
+                for cell in &mut sums {
+                    *cell = add(*cell);
+                }
+                stores.write(bytemuck::cast_mut(line), bytemuck::cast(sums));
+            }
         }
+        out[done..].iter_mut().zip(&self.terms[first + done..]).for_each(|(cell, term)| *cell = add(*term));
         *last = Some(sum);
         (first < self.unknown).then(|| BooleanBuffer::collect_bool(out.len(), |row| first + row >= self.unknown).into())
     }
@@ -92,7 +115,7 @@ impl ShardSums {
     /// Returns the sums of `rows`.
     pub(super) fn to_array(&self, rows: &Range<u64>) -> ArrayRef {
         let mut sums = vec![0; (rows.end - self.first_row) as usize];
-        let nulls = self.write(&(self.first_row..rows.end), &mut None, &mut sums);
+        let nulls = self.write(&(self.first_row..rows.end), &mut None, &mut sums, false);
         let all = Int64Array::new(sums.into(), nulls);
         Arc::new(all.slice((rows.start - self.first_row) as usize, (rows.end - rows.start) as usize))
     }

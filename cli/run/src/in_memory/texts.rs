@@ -6,6 +6,7 @@ use arrow_buffer::ArrowNativeType;
 use arrow_schema::DataType;
 use multiversion::multiversion;
 use quipu_calc::ir::{Comparison, TextTest};
+use quipu_calc::prefetch::prefetch_line;
 
 /// A dictionary is tested again for each chunk of rows.
 const ENTRIES_MAX: usize = 8192;
@@ -13,6 +14,10 @@ const ENTRIES_MAX: usize = 8192;
 const CONSTANTS_MAX: usize = 6;
 /// The length of the longest string that fits in its view.
 const INLINE_BYTES_MAX: usize = 12;
+/// The number of strings that are compared together.
+const BATCH_ROWS: usize = 32;
+/// The prefetch distance.
+const BYTES_AHEAD: usize = 2048;
 
 /// Sets each flag to whether `test` holds in its row; that of a null is arbitrary. Returns `None` if only an ordinary
 /// shard can test the array, as when a string may be longer than `bytes_max`.
@@ -82,21 +87,9 @@ impl<O: OffsetSizeTrait> TextColumn for GenericStringArray<O> {
 
     fn mark_equal(&self, constant: &str, flags: &mut [u8]) {
         let (bytes, offsets, constant) = (self.value_data(), self.value_offsets(), constant.as_bytes());
-        // The lengths and the last eight bytes are compared without a branch.
-        let skipped = constant.len().saturating_sub(size_of::<u64>());
-        let (tail, mask) =
-            (word_of(&constant[skipped..]) as u64, word_of(&[0xff; 8][..constant.len() - skipped]) as u64);
-        let tails = bytes.get(skipped..).unwrap_or_default();
-        for ((flag, start), end) in flags.iter_mut().zip(offsets).zip(&offsets[1..]) {
-            let (start, end) = (start.as_usize(), end.as_usize());
-            let word = tails.get(start..).and_then(<[u8]>::first_chunk);
-            let is_like = word
-                .map(|word| (u64::from_le_bytes(*word) & mask == tail) & (end.wrapping_sub(start) == constant.len()));
-            *flag |= u8::from(match is_like {
-                Some(is_like) if skipped == 0 => is_like,
-                Some(false) => false,
-                _ => are_equal(&bytes[start..end], constant),
-            });
+        let done = mark_equal_in_batches(bytes, offsets, constant, flags);
+        for (flag, ends) in flags[done..].iter_mut().zip(offsets[done..].windows(2)) {
+            *flag |= u8::from(&bytes[ends[0].as_usize()..ends[1].as_usize()] == constant);
         }
     }
 
@@ -105,11 +98,46 @@ impl<O: OffsetSizeTrait> TextColumn for GenericStringArray<O> {
     }
 }
 
-/// Being cold, this call leaves the registers to the loop around it.
-#[cold]
-#[inline(never)]
-fn are_equal(text: &[u8], constant: &[u8]) -> bool {
-    text == constant
+/// Does [`TextColumn::mark_equal`] for the leading rows, and returns their number. It stops near the end of `bytes`.
+#[multiversion(targets("x86_64+avx2"))]
+fn mark_equal_in_batches<O: OffsetSizeTrait>(bytes: &[u8], offsets: &[O], constant: &[u8], flags: &mut [u8]) -> usize {
+    // The lengths and the last eight bytes are compared without a branch.
+    let skipped = constant.len().saturating_sub(size_of::<u64>());
+    let (tail, mask) = (word_of(&constant[skipped..]) as u64, word_of(&[0xff; 8][..constant.len() - skipped]) as u64);
+    let tails = bytes.get(skipped..).unwrap_or_default();
+    let Some(start_max) = tails.len().checked_sub(size_of::<u64>()) else { return 0 };
+    let (mut done, mut words, mut likes) = (0, [0; BATCH_ROWS], [0; BATCH_ROWS]);
+    for flags in flags.as_chunks_mut::<BATCH_ROWS>().0 {
+        let offsets = &offsets[done..][..=BATCH_ROWS];
+        for row in 0..BATCH_ROWS {
+            let start = offsets[row].as_usize();
+            if start > start_max {
+                return done;
+            }
+            if row % 8 == 0 {
+                prefetch_line(offsets[row..].as_ptr().addr().wrapping_add(BYTES_AHEAD));
+                prefetch_line(tails.as_ptr().wrapping_add(start).addr().wrapping_add(BYTES_AHEAD));
+            }
+            #[allow(unsafe_code, reason = "the compiler would check the bounds twice more")]
+            // SAFETY: eight bytes follow `start_max`.
+            let word = unsafe { tails.as_ptr().add(start).cast::<[u8; 8]>().read() };
+            words[row] = u64::from_le_bytes(word);
+        }
+        for row in 0..BATCH_ROWS {
+            let len = offsets[row + 1].as_usize().wrapping_sub(offsets[row].as_usize());
+            likes[row] = u8::from(((words[row] & mask) ^ tail) | (len ^ constant.len()) as u64 == 0);
+        }
+        if skipped > 0 && likes != [0; BATCH_ROWS] {
+            for (like, start) in likes.iter_mut().zip(offsets).filter(|(like, _)| **like != 0) {
+                *like = bytes[start.as_usize()..].starts_with(constant).into();
+            }
+        }
+        for (flag, like) in flags.iter_mut().zip(likes) {
+            *flag |= like;
+        }
+        done += BATCH_ROWS;
+    }
+    done
 }
 
 impl TextColumn for StringViewArray {
