@@ -6,6 +6,9 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+# The last labels that were converted, which are immutable, and their strings, which keep their hashes.
+_LAST_LABELS: list[tuple[object, list[str]]] = [(None, [])]
+
 
 def column_array(frame: Any, number: int) -> Any:
     """Returns the NumPy or pandas array of a column, for reading."""
@@ -29,11 +32,17 @@ def with_chunks(model: Any, chunks: pa.Array | pa.ChunkedArray) -> Any:
     return convert(chunks)
 
 
-def label_list(frame: Any) -> list[Any]:
+def label_list(frame: Any) -> tuple[list[Any], bool]:
+    """Returns the labels of the columns, and whether all are strings."""
     texts = getattr(frame.columns._values, "_pa_array", None)
-    if texts is not None and pa.types.is_large_string(texts.type) and not texts.null_count:
-        return list(texts.to_pylist())
-    return list(frame.columns.tolist())
+    last, names = _LAST_LABELS[0]
+    if texts is None or (texts is not last and (texts.null_count or not pa.types.is_large_string(texts.type))):
+        labels = list(frame.columns.tolist())
+        return labels, set(map(type, labels)) == {str}
+    if texts is not last:
+        names = texts.to_pylist()
+        _LAST_LABELS[0] = texts, names
+    return names.copy(), True
 
 
 def like(model: Any, frame: Any) -> Any:

@@ -156,11 +156,12 @@ class _ParsedJob:
             notices = _Notices([*self._notices.warnings], [*self._notices.caveats])
             if projection:
                 spans = projection.spans(is_narrow=is_attempt)
-                data, nan_as_null = projection.table(spans)
+                if isinstance(data := projection.table(spans), pa.Table):
+                    data = self._checked(data, notices)
                 if self._is_in_place:
-                    self._input.attach(self._checked(data, notices), nan_as_null)
+                    self._input.attach(data, projection.nan_as_null(spans))
                 else:
-                    self._input.write(self._checked(data, notices))
+                    self._input.write(data)
             running = job_extension.RunningCommand(
                 self._parsed,
                 attempted=self._input if is_attempt else None,
@@ -187,11 +188,15 @@ class _ParsedJob:
             self.close()
         if output[0] == "rows" and output[2]:
             inputs, new_names, rows, is_collected = output[2]
-            columns: list[int | None] = []
+            indexes: list[int] = []
+            positions: list[int] = []
             for own in inputs:
-                columns += [None] if own is None else spans[own]
+                if own is None:
+                    positions.append(len(indexes) + len(positions))
+                else:
+                    indexes += spans[own]
             new_names = {spans[own].start: name for own, name in new_names.items()}
-            output = (*output[:2], Layout(columns, new_names, rows, self._order, is_collected))
+            output = (*output[:2], Layout(indexes, positions, new_names, rows, self._order, is_collected))
         return converted(output, frame, self._format, naive_timestamps=self._naive_timestamps)
 
     def close(self) -> None:
@@ -252,6 +257,8 @@ def converted(
 ) -> Any:
     match output:
         case ("rows", stream, layout):
+            if frame and layout and (result := frame.numeric_result(stream, layout)) is not None:
+                return result
             table = table_of(stream)
             table = without_zones(table) if naive_timestamps else table
             return frame.result(table, layout) if frame else Table(table)

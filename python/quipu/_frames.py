@@ -11,7 +11,7 @@ import pyarrow as pa
 from ._blocks import column_array, frame_of_arrays, insert, label_list, labels_of, like, range_index, text_dtype
 from ._columns import Backend, aligned_series, backend_of, to_arrow
 from ._errors import InputError
-from ._native import KeptRows
+from ._native import ArrowStream, KeptRows
 from ._results import Table, into_pandas, polars_frame
 from ._scalars import is_instance
 from ._take import take_arrow, take_pandas, take_polars
@@ -19,15 +19,19 @@ from ._take import take_arrow, take_pandas, take_polars
 # polars shares categories between columns, so a column may use few of them.
 _SHARED_CATEGORIES_MAX = 30_000
 _SHARED_CATEGORIES_ROWS_MIN = 100_000
-# A position in the output, a name and values.
-_Computed = list[tuple[int, str, pa.ChunkedArray]]
+# The dtypes that the extension reads from NumPy arrays.
+_NUMBERS = {np.dtype(code) for code in ("i4", "i8", "f4", "f8")}
+# A position in the output, a name, and an array that the table's library accepts.
+_Computed = list[tuple[int, str, Any]]
 
 
 class Layout(NamedTuple):
     """How the output is made of the input and the columns of a job's result."""
 
-    # For each output column, its index in the input, or None for the next column of the result.
-    columns: list[int | None]
+    # The indexes of the input columns that the output has, in its order.
+    indexes: list[int]
+    # The position in the output of each column of the result.
+    positions: list[int]
     # The new names of input columns, by their indexes.
     new_names: dict[int, str]
     # None if the job keeps all rows in their order.
@@ -40,6 +44,9 @@ class Layout(NamedTuple):
 
 class Frame:
     """An Arrow table, whose results `wrap` converts. Subclasses hold other tables."""
+
+    # Whether NaN stands for null in the table's NumPy arrays.
+    nan_is_null = False
 
     def __init__(self, data: Any, names: list[str], wrap: Callable[[pa.Table], object] = Table) -> None:
         self.data = data
@@ -60,10 +67,10 @@ class Frame:
 
     def column_type(self, name: str) -> pa.DataType:
         index = self.names.index(name)
-        return (self.column(index) if (floats := self.floats_with_nan(index)) is None else floats).type
+        return self.column(index).type if (own := self.numbers(index)) is None else pa.from_numpy_dtype(own.dtype)
 
-    def floats_with_nan(self, index: int) -> pa.Array | None:
-        """Returns a column of floats as it is, if NaN stands for null in it."""
+    def numbers(self, index: int) -> Any:
+        """Returns a column as a contiguous NumPy array of one of `_NUMBERS`, or None if it must be converted."""
         return None
 
     def to_arrow(self) -> pa.Table:
@@ -75,20 +82,43 @@ class Frame:
     def result(self, table: pa.Table, layout: Layout | None) -> object:
         if layout is None:
             return self.wrap(table)
-        columns, new_names, rows, order, is_collected = layout
-        if order:
-            added = [new for old, new in order.items() if old not in self.names and new in table.column_names]
-            table = table.select([name for name in table.column_names if name not in added] + added)
-        indexes = [index for index in columns if index is not None]
-        if not indexes and not isinstance(self, PandasFrame):
+        if layout.order:
+            table = table.select(self._ordered(table.column_names, layout.order))
+        if not layout.indexes and not isinstance(self, PandasFrame):
             return self.wrap(table)
+        arrays = [self._array(column, layout.is_collected) for column in table.columns]
+        return self._insert(self._kept(layout), list(zip(layout.positions, table.column_names, arrays, strict=True)))
+
+    def numeric_result(self, stream: ArrowStream, layout: Layout) -> object:
+        """Like `result`, without pyarrow. Returns None unless NumPy arrays can hold the computed columns."""
+        if not (layout.is_collected and layout.indexes and self._takes_numpy()):
+            return None
+        if (numbers := stream.numbers(self.nan_is_null)) is None:
+            return None
+        arrays = {name: np.frombuffer(memory, dtype) for name, dtype, memory in numbers}
+        names = self._ordered(list(arrays), layout.order) if layout.order else arrays
+        computed = [(position, name, arrays[name]) for position, name in zip(layout.positions, names, strict=True)]
+        return self._insert(self._kept(layout), computed)
+
+    def _ordered(self, names: list[str], order: dict[str, str]) -> list[str]:
+        added = [new for old, new in order.items() if old not in self.names and new in names]
+        return [name for name in names if name not in added] + added
+
+    def _kept(self, layout: Layout) -> Any:
+        """Returns the part of the input that the output has."""
+        indexes, new_names, rows = layout.indexes, layout.new_names, layout.rows
         kept = self.data if indexes == list(range(len(self.names))) else self._select(indexes)
         if new_names:
             kept = self._rename(kept, [new_names.get(index) for index in indexes])
         if rows is not None and (len(rows) < len(self.data) or not rows.ascend):
             kept = self._take(kept, rows)
-        positions = [position for position, index in enumerate(columns) if index is None]
-        return self._insert(kept, list(zip(positions, table.column_names, table.columns, strict=True)), is_collected)
+        return kept
+
+    def _takes_numpy(self) -> bool:
+        return False
+
+    def _array(self, column: pa.ChunkedArray, is_collected: bool) -> Any:
+        return column
 
     def _column(self, index: int) -> pa.ChunkedArray:
         return self.data.column(index)
@@ -103,7 +133,7 @@ class Frame:
     def _take(self, kept: Any, rows: KeptRows) -> Any:
         return take_arrow(kept, rows)
 
-    def _insert(self, kept: Any, computed: _Computed, is_collected: bool) -> object:
+    def _insert(self, kept: Any, computed: _Computed) -> object:
         for position, name, column in computed:
             kept = kept.add_column(position, name, column)
         # The dtypes that pandas has recorded there would be applied to replaced columns.
@@ -112,10 +142,11 @@ class Frame:
 
 
 class PandasFrame(Frame):
+    nan_is_null = True
+
     def __init__(self, data: Any, backend: Backend | None = None) -> None:
         self._backend = backend
-        self._labels = label_list(data)
-        are_texts = set(map(type, self._labels)) == {str}
+        self._labels, are_texts = label_list(data)
         super().__init__(data, self._labels if are_texts else list(map(str, self._labels)))
 
     @cached_property
@@ -128,11 +159,17 @@ class PandasFrame(Frame):
         arrays = [into_pandas(column, self.backend) for column in table.columns]
         return frame_of_arrays(arrays, range_index(len(table)), labels_of(table.column_names, text_dtype()))
 
-    def floats_with_nan(self, index: int) -> pa.Array | None:
+    def numbers(self, index: int) -> Any:
         # A subclass may convert its columns in another way.
         values = column_array(self.data, index) if type(self) is PandasFrame else None
-        is_plain = isinstance(values, np.ndarray) and values.dtype in (np.float64, np.float32) and values.flags.aligned
-        return pa.array(values) if is_plain else None
+        is_plain = type(values) is np.ndarray and values.dtype in _NUMBERS and values.flags.aligned and len(values)
+        return np.ascontiguousarray(values) if is_plain else None
+
+    def _takes_numpy(self) -> bool:
+        return self.backend == "numpy"
+
+    def _array(self, column: pa.ChunkedArray, is_collected: bool) -> Any:
+        return into_pandas(column, self.backend, is_collected)
 
     def _column(self, index: int) -> pa.ChunkedArray:
         import pandas as pd
@@ -166,14 +203,14 @@ class PandasFrame(Frame):
     def _take(self, kept: Any, rows: KeptRows) -> Any:
         return take_pandas(kept, rows)
 
-    def _insert(self, kept: Any, computed: _Computed, is_collected: bool) -> object:
+    def _insert(self, kept: Any, computed: _Computed) -> object:
         import pandas as pd
 
         if kept is self.data and computed and computed[0][0] == len(self.names) and self._labels is self.names:
             dtype = kept.columns.dtype
             if isinstance(dtype, pd.StringDtype | np.dtype):
                 labels = labels_of(self.names + [name for _, name, _ in computed], dtype, kept.columns.name)
-                arrays = [into_pandas(column, self.backend, is_collected) for _, _, column in computed]
+                arrays = [array for _, _, array in computed]
                 return like(kept, frame_of_arrays(arrays, kept.index.view(), labels, kept))
         kept = kept.copy(deep=False) if kept is self.data else kept
         # pandas miscounts when it inserts into the middle of a RangeIndex, which it infers for labels such as years.
@@ -181,7 +218,7 @@ class PandasFrame(Frame):
             kept.columns = pd.Index(kept.columns.to_numpy(), name=kept.columns.name)
         for position, name, column in computed:
             label = self._labels[self.names.index(name)] if name in self.names else name
-            insert(kept, position, label, into_pandas(column, self.backend, is_collected))
+            insert(kept, position, label, column)
         return kept
 
 
@@ -200,6 +237,17 @@ class PolarsFrame(Frame):
 
     def wrap(self, table: pa.Table) -> object:
         return polars_frame(Table(table), table.column_names) if len(table) else Table(table).to_polars()
+
+    def numbers(self, index: int) -> Any:
+        import polars as pl
+
+        series = self.data.to_series(index)
+        is_number = type(series.dtype) in (pl.Float64, pl.Int64, pl.Float32, pl.Int32)
+        is_plain = is_number and len(series) and series.n_chunks() == 1 and not series.null_count()
+        return series.to_numpy() if is_plain else None
+
+    def _takes_numpy(self) -> bool:
+        return True
 
     def _column(self, index: int) -> pa.ChunkedArray:
         import polars as pl
@@ -230,7 +278,7 @@ class PolarsFrame(Frame):
             return taken
         return take_polars(kept, rows)
 
-    def _insert(self, kept: Any, computed: _Computed, is_collected: bool) -> object:
+    def _insert(self, kept: Any, computed: _Computed) -> object:
         import polars as pl
 
         kept = kept.clone() if type(kept) is type(self.data) else type(self.data)(kept)

@@ -2,14 +2,16 @@
 
 from enum import IntEnum
 from itertools import pairwise
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
 
 from ._columns import caveats_of
 from ._errors import Error, InputError
+from ._fork import job_extension
 from ._frames import Frame
-from ._native import ParsedCommand
+from ._native import ArrowStream, ParsedCommand
 
 # The codes with which a job refuses a column for its type.
 _TYPE_ERRORS = ("unreadable_column", "wrong_type", "wrong_variable_type", "bad_reduction", "bad_lookup", "bad_draw")
@@ -38,15 +40,14 @@ class Projection:
         self._frame = frame
         self._needs = needs
         self._columns: dict[int, pa.Array | pa.ChunkedArray] = {}
-        self._nan_as_null: set[int] = set()
+        self._numbers: dict[int, Any] = {}
         self._refusals: list[InputError] = []
         self.numbers_rows = numbers_rows
         for index, need in self._needs.items():
             if need == _Need.NAME:
                 continue
-            if is_in_place and (floats := frame.floats_with_nan(index)) is not None:
-                self._columns[index] = floats
-                self._nan_as_null.add(index)
+            if is_in_place and (numbers := frame.numbers(index)) is not None:
+                self._numbers[index] = numbers
             elif need == _Need.FORMULA:
                 self._offer(index)
             else:
@@ -77,14 +78,21 @@ class Projection:
         ends = sorted({0, count, *self._needs, *(own + 1 for own in self._needs)}) if is_narrow else range(count + 1)
         return [range(start, end) for start, end in pairwise(ends)]
 
-    def table(self, spans: list[range]) -> tuple[pa.Table, list[int]]:
-        """Returns the job's table, and those of its columns in which NaN is null."""
+    def table(self, spans: list[range]) -> pa.Table | ArrowStream:
+        """Returns the job's table. One of numbers alone is made without pyarrow, which costs as much as a small job."""
         rows = len(self._frame.data)
-        nulls = pa.Array.from_buffers(pa.null(), rows, [None])
-        columns = [self._columns.get(span.start, nulls) for span in spans]
         names = [self._frame.names[span.start] for span in spans]
+        if self._numbers and not self._columns and not self.numbers_rows:
+            return job_extension.ArrowStream(rows, names, [self._numbers.get(span.start) for span in spans])
+        nulls = pa.Array.from_buffers(pa.null(), rows, [None])
+        converted = self._columns | {index: pa.array(numbers) for index, numbers in self._numbers.items()}
+        columns = [converted.get(span.start, nulls) for span in spans]
         if self.numbers_rows:
             columns.append(pa.array(np.arange(1, rows + 1)))
             names.append("_quipu_row")
-        nan_as_null = [index for index, span in enumerate(spans) if span.start in self._nan_as_null]
-        return pa.Table.from_arrays(columns, names), nan_as_null
+        return pa.Table.from_arrays(columns, names)
+
+    def nan_as_null(self, spans: list[range]) -> list[int]:
+        """Returns the columns of the job's table in which NaN is null."""
+        numbers = self._numbers if self._frame.nan_is_null else {}
+        return [at for at, span in enumerate(spans) if span.start in numbers and numbers[span.start].dtype.kind == "f"]

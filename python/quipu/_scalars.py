@@ -39,6 +39,8 @@ def encode(name: str, value: object) -> str | None:
 
 def built_in(name: str, value: Any, on_warning: Callable[[str], None], depth: int = 0) -> object:
     """Converts a single value of NumPy, pandas or Arrow to a standard type. Others are returned as they are."""
+    if type(value) in (int, float, str, bool):
+        return value
     pandas, masked = sys.modules.get("pandas"), sys.modules.get("numpy.ma")
     # Another thread may still be importing these modules.
     if any(

@@ -1,9 +1,12 @@
 //! Exchanges record batches through the Arrow PyCapsule interface, without copying them.
 
+use crate::buffers::{ColumnBuffer, OwnedBuffer};
 use crate::error::{invalid, raised};
 use crate::morsels::lock;
+use arrow_array::cast::AsArray;
 use arrow_array::ffi_stream::{FFI_ArrowArrayStream, RecordBatchStreamReader};
-use arrow_array::{ArrayRef, RecordBatch, RecordBatchIterator, RecordBatchReader};
+use arrow_array::types::{Float64Type, Int64Type};
+use arrow_array::{Array, ArrayRef, NullArray, RecordBatch, RecordBatchIterator, RecordBatchReader};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
@@ -17,6 +20,7 @@ use std::sync::{Arc, Mutex};
 
 const STREAM: &CStr = c"arrow_array_stream";
 
+#[derive(Clone)]
 #[pyclass(frozen, module = "quipu._native")]
 pub(crate) struct ArrowStream {
     pub(crate) types: SchemaRef,
@@ -33,6 +37,9 @@ impl ArrowStream {
     }
 
     pub(crate) fn read(table: &Bound<'_, PyAny>) -> PyResult<Self> {
+        if let Ok(own) = table.cast_exact::<Self>() {
+            return Ok(own.get().clone());
+        }
         let capsule = table.call_method0("__arrow_c_stream__")?.cast_into::<PyCapsule>()?;
         let stream = capsule.pointer_checked(Some(STREAM))?;
         #[allow(unsafe_code, reason = "the Arrow C stream interface")]
@@ -46,6 +53,42 @@ impl ArrowStream {
 
 #[pymethods]
 impl ArrowStream {
+    /// Makes a table that reads NumPy arrays in place. `None` stands for a column of nulls.
+    #[new]
+    fn new(rows: usize, names: Vec<String>, columns: Vec<Option<Bound<'_, PyAny>>>) -> PyResult<Self> {
+        let mut named = Vec::with_capacity(names.len());
+        for (name, column) in names.into_iter().zip(columns) {
+            let array = match column {
+                Some(numbers) => ColumnBuffer::new(&numbers)?.into_array(),
+                None => Some(Arc::new(NullArray::new(rows)) as ArrayRef),
+            };
+            let array =
+                array.ok_or_else(|| invalid(Code::UnreadableColumn, format!("{name} cannot be read in place")))?;
+            named.push((name, array, true));
+        }
+        let batch =
+            RecordBatch::try_from_iter_with_nullable(named).map_err(|error| invalid(Code::UnreadableTable, error))?;
+        Ok(Self { types: batch.schema(), batches: vec![batch] })
+    }
+
+    /// Returns the name, the NumPy dtype and the memory of each collected column, if all are numbers without nulls. With
+    /// `nan_is_null`, floats may have nulls. The stream must not be read afterwards.
+    fn numbers(&self, nan_is_null: bool) -> Option<Vec<(&str, &str, OwnedBuffer)>> {
+        let [batch] = &self.batches[..] else { return None };
+        let mut columns = Vec::new();
+        for (field, array) in self.types.fields().iter().zip(batch.columns()) {
+            let (dtype, values) = match (array.data_type(), array.null_count()) {
+                (DataType::Int64, 0) => ("i8", array.as_primitive::<Int64Type>().values().inner()),
+                (DataType::Float64, nulls) if nulls == 0 || nan_is_null => {
+                    ("f8", array.as_primitive::<Float64Type>().values().inner())
+                }
+                _ => return None,
+            };
+            columns.push((field.name().as_str(), dtype, OwnedBuffer(values.clone())));
+        }
+        Some(columns)
+    }
+
     #[pyo3(signature = (requested_schema=None))]
     fn __arrow_c_stream__<'py>(
         &self,

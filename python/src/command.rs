@@ -265,5 +265,8 @@ fn computed_columns(types: &Schema, batches: &[RecordBatch], layout: &RowLayout)
     let types = Arc::new(types.project(&columns).map_err(unreadable)?);
     let batches =
         batches.iter().map(|batch| batch.project(&columns)).collect::<Result<Vec<_>, _>>().map_err(unreadable)?;
+    if batches.len() == 1 {
+        return Ok(ArrowStream { types, batches });
+    }
     Ok(ArrowStream { batches: concat_batches(&types, &batches).map_or(batches, |whole| vec![whole]), types })
 }

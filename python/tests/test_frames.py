@@ -190,7 +190,7 @@ def test_no_temporary_directory_is_needed(route, cluster, tmp_path, monkeypatch)
 def test_only_read_columns_are_converted(monkeypatch, options):
     converted, convert = [], _frames.to_arrow
     monkeypatch.setattr(_frames, "to_arrow", lambda name, column: converted.append(name) or convert(name, column))
-    frame = pd.DataFrame(dict.fromkeys(["unit", "unit_price", "count", "skip", "k"], range(3)))
+    frame = pd.DataFrame(dict.fromkeys(["unit", "unit_price", "count", "skip", "k"], range(3)), dtype="int16")
     quipu.map(frame, by="k", reduce="count,sum(unit_price)", on_error="skip", **options)
     assert converted == ["unit_price", "k"]
 
