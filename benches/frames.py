@@ -3,8 +3,9 @@
     pip install ./python pandas polars
     python benches/frames.py    takes about a minute
 
-All take turns on the same values, and the best time of each counts. Their results are compared. "New" is
-the time on pandas of a job that has to be planned first. A ratio is to the faster of pandas and polars.
+All take turns on the same values, and the best time of each counts. Their results are compared. Quipu has two
+figures: for a repeated job, and for a new one, which is parsed, planned and compiled first. A ratio is to the faster of
+pandas and polars.
 """
 
 import timeit
@@ -90,13 +91,15 @@ def with_mixed_types(table: pd.DataFrame) -> pd.DataFrame:
 def compare(title: str, table: pd.DataFrame, names: Iterable[str] = JOBS) -> None:
     polars_table, numbers = pl.from_pandas(table), count()
 
-    def new_job(options: dict[str, Any]) -> object:
-        return quipu.map(table, var={"unused": next(numbers)}, **options)
+    def new_job(own: pd.DataFrame | pl.DataFrame, options: dict[str, Any]) -> object:
+        return quipu.map(own, var={"unused": next(numbers)}, **options)
 
     for name in names:
         job = (JOBS | CONDITIONS)[name]
-        calls: list[Callable[[], Any]] = [partial(quipu.map, own, **job.options) for own in (table, polars_table)]
-        calls += [partial(new_job, job.options), partial(job.pandas, table), partial(job.polars, polars_table)]
+        calls: list[Callable[[], Any]] = []
+        for own in (table, polars_table):
+            calls += [partial(quipu.map, own, **job.options), partial(new_job, own, job.options)]
+        calls += [partial(job.pandas, table), partial(job.polars, polars_table)]
         expected = job.pandas(table).iloc[:, -1].to_numpy()
         # Quipu's running sum has a value in null rows too.
         known = ~np.isnan(expected) if name == "cumsum" else slice(None)
@@ -104,13 +107,15 @@ def compare(title: str, table: pd.DataFrame, names: Iterable[str] = JOBS) -> Non
             np.testing.assert_allclose(result[result.columns[-1]].to_numpy()[known], expected[known], rtol=1e-6)
         turns = [[min(timeit.repeat(call, number=1, repeat=CALLS)) for call in calls] for _ in range(TURNS)]
         best = [1000 * min(own) for own in zip(*turns, strict=True)]
-        cells = " | ".join(f"{own:.2f}" for own in [*best, *(own / min(best[3:]) for own in best[:2])])
+        ratios = [own / min(best[4:]) for own in best[:4]]
+        groups = [best[:2], best[2:4], best[4:5], best[5:], ratios[:2], ratios[2:]]
+        cells = " | ".join(" / ".join(f"{own:.2f}" for own in group) for group in groups)
         print(f"| {len(table):,} x {table.shape[1]:,} {title} | `{name}` | {cells} |")
 
 
 def main() -> None:
-    print("| table | job | Quipu on pandas, ms | on polars | new | pandas | polars | ratio on pandas | on polars |")
-    print("|---" * 9 + "|")
+    print("| table | job | Quipu on pandas, ms | on polars | pandas | polars | ratio on pandas | on polars |")
+    print("|---" * 8 + "|")
     compare("plain", table_of(1000, 4))
     compare("plain", table_of(1000, 1000), ["set"])
     table = table_of(1_000_000, 4)
