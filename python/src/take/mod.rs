@@ -103,8 +103,8 @@ impl KeptRows {
     /// Returns ranges of the selection that keep rows, each with their number.
     fn morsels(&self, plan: &MorselPlan) -> Vec<(Range<usize>, usize)> {
         let len = if let RowSelection::Mask(mask) = &self.selection { mask.len() } else { self.len };
-        let step = PART_ROWS.min(plan.rows);
-        let ranges = plan.shrinking(len.div_ceil(step), step).map(|own| own.start * step..len.min(own.end * step));
+        let parts = plan.shrinking(len.div_ceil(PART_ROWS), PART_ROWS);
+        let ranges = parts.map(|own| own.start * PART_ROWS..len.min(own.end * PART_ROWS));
         let count = |range: &Range<usize>| match &self.selection {
             RowSelection::Mask(mask) => count_kept(&mask.slice(range.start, range.len())),
             RowSelection::Listed(_) => range.len(),
