@@ -71,8 +71,8 @@ impl ArrowStream {
         Ok(Self { types: batch.schema(), batches: vec![batch] })
     }
 
-    /// Returns the name, the NumPy dtype and the memory of each collected column, if all are numbers without nulls. With
-    /// `nan_is_null`, floats may have nulls. The stream must not be read afterwards.
+    /// Returns the name, the NumPy dtype and the memory of each collected column, if all are numbers without nulls.
+    /// With `nan_is_null`, floats may have nulls. The stream must not be read afterwards.
     fn numbers(&self, nan_is_null: bool) -> Option<Vec<(&str, &str, OwnedBuffer)>> {
         let [batch] = &self.batches[..] else { return None };
         let mut columns = Vec::new();

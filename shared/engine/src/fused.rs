@@ -110,8 +110,8 @@ pub(super) fn evaluate(engine: &mut Engine, columns: &[InputSlice<'_>], nan_is_n
     }
     let Some(code) = run.last.as_ref().and_then(|last| last.code.as_ref()) else { return false };
     #[allow(unsafe_code, reason = "compiled code takes pointers")]
-    // SAFETY: the code was compiled for these strides. Each input is an aligned slice of at least `rows` elements, or one
-    // value of 64 bits, and `out` is borrowed exclusively.
+    // SAFETY: the code was compiled for these strides. Each input is an aligned slice of at least `rows` elements, or
+    // one value of 64 bits, and `out` is borrowed exclusively.
     let succeeded = unsafe { code.run(&mut run.scratch, &arrays, rows) };
     run.has_failed = !succeeded;
     succeeded

@@ -87,8 +87,8 @@ impl Plan {
 }
 
 impl Engine {
-    /// Like [`Self::evaluate_slices`] from row 0, but compiles at once, which pays for a long column. In the columns that
-    /// `nan_is_null` marks, NaN is null. A null result is NaN, 0 or false.
+    /// Like [`Self::evaluate_slices`] from row 0, but compiles at once, which pays for a long column. In the columns
+    /// that `nan_is_null` marks, NaN is null. A null result is NaN, 0 or false.
     ///
     /// Returns false if a row may fail or there is no code. The caller must then evaluate the rows in another way.
     #[doc(hidden)]

@@ -156,7 +156,7 @@ impl SliceRun<'_> {
         if let ShardValues::Sums(calls) = self.scan_named(name)? { calls.get(*call) } else { None }
     }
 
-    /// Runs all steps but an exact condition as if no value were null. Returns the values of those that compute booleans.
+    /// Runs all steps but an exact condition as if no value were null. Returns the values of the boolean steps.
     fn evaluate(
         &self,
         rows: &Range<u64>,

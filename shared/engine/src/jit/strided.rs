@@ -83,8 +83,8 @@ impl StridedCode {
         large.as_ref().is_some_and(run)
     }
 
-    /// Like [`Self::run`], for arrays that exceed the caches. Where it can, it writes the result without loading its old
-    /// contents from memory.
+    /// Like [`Self::run`], for arrays that exceed the caches. Where it can, it writes the result without loading its
+    /// old contents from memory.
     ///
     /// # Safety
     /// As for [`Self::run`], but the result must overlap no input.
