@@ -4,6 +4,7 @@
 use crate::service::JobService;
 use quipu_api::service::{self as parts, Code, ServiceError};
 use quipu_calc::budget::ByteBudget;
+use quipu_calc::table::dataset::ScannedInput;
 use quipu_dataset::SharedStorage;
 use quipu_dataset::encode::ClientSpace;
 use quipu_master_core::dispatcher::{DispatcherHandle, WorkerConnection};
@@ -18,7 +19,7 @@ use quipu_net::wire::WorkerCommand;
 use quipu_node::config::{LimitsConfig, WorkerConfig};
 use quipu_node::files::SharedDirs;
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::ids::{Generation, NodeId, Role, WorkerId};
+use quipu_spec::ids::{Generation, JobId, NodeId, Role, WorkerId};
 use quipu_worker::cache::ShardCache;
 use quipu_worker::core::{CoreEvent, Retirement, WorkerIdentity};
 use quipu_worker::exchange::{RunExchange, RunStore};
@@ -78,6 +79,7 @@ impl Embedded {
         admission.stores = Arc::clone(&storage.stores);
         admission.limits.jobs_kept_max = JOBS_KEPT_MAX;
         admission.unsorted_bytes_max = ClientSpace::unsorted_bytes_max(worker);
+        admission.scan_bytes_max = Some(scan_bytes_max(worker));
         // A short job spends much of its time here, so the two nodes start on different threads.
         let starting = tasks::spawn(async move {
             let mut master = LocalMasterArgs::in_memory(admission);
@@ -126,11 +128,23 @@ impl Embedded {
     }
 }
 
-fn worker_args(worker: &WorkerConfig, limits: &LimitsConfig, storage: SharedStorage) -> WorkerTreeArgs {
-    let slots = match worker.slots {
+fn slots_of(worker: &WorkerConfig) -> u32 {
+    match worker.slots {
         0 => u32::try_from(quipu_calc::cores()).unwrap_or(1),
         slots => slots,
-    };
+    }
+}
+
+/// Returns the memory for the text that a job has read and not yet parsed.
+fn scan_bytes_max(worker: &WorkerConfig) -> u64 {
+    match worker.memory_bytes_max {
+        0 => worker.memory_bytes(slots_of(worker), memory_bytes_max()) / 4,
+        bytes => bytes / 8,
+    }
+}
+
+fn worker_args(worker: &WorkerConfig, limits: &LimitsConfig, storage: SharedStorage) -> WorkerTreeArgs {
+    let slots = slots_of(worker);
     let boot_id = uuid::Uuid::new_v4();
     let identity = WorkerIdentity {
         node_id: NodeId::random(Role::Worker),
@@ -210,6 +224,10 @@ impl WorkerConnection for LocalLink {
         let _ = self.agent.cast(AgentMessage::Core(CoreEvent::Commanded(command)));
     }
 
+    fn share_scan(&self, job: JobId, scan: ScannedInput) {
+        let _ = self.agent.cast(AgentMessage::Core(CoreEvent::ScanShared(job, scan)));
+    }
+
     fn close(&self) {
         let _ = self.agent.cast(AgentMessage::Core(CoreEvent::Disconnected));
     }
@@ -221,8 +239,7 @@ mod tests {
     use futures_util::StreamExt;
     use quipu_api::driver::collect_results;
     use quipu_api::service::{JobState, SubmitRequest};
-    use quipu_spec::ids::JobId;
-    use quipu_spec::job::{Axis, AxisValues, Dependency, JobKind, JobSpec, Reduction};
+    use quipu_spec::job::{Axis, AxisValues, Dependency, JobKind, JobSpec, Reduction, TableInput};
     use ractor::ActorCell;
     use std::time::Duration;
     use tokio::time::timeout;
@@ -262,6 +279,41 @@ mod tests {
             "{{\"version\":1,\"rows\":{rows},\"failed\":0,\"result\":{{\"count\":{rows},\"sum\":{expected}}}}}\n"
         );
         assert_eq!(String::from_utf8_lossy(&document), expected, "every row once");
+        cluster.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn scan_of_a_csv_file_survives_actor_crashes() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let rows = String::from_iter((0..997).map(|x| format!("{x}\n")));
+        std::fs::write(&file, "x\n".to_owned() + &rows.repeat(1_500)).expect("written");
+        let schema = quipu_calc::table::infer_bytes(b"x\n1\n", true, Default::default()).expect("a table").schema;
+        let input = TableInput::Shared { path: file.path().display().to_string(), version: None };
+        let kind =
+            JobKind::Map { formula: "x".into(), condition: Some("x < 9".into()), name: "y".into(), schema, input };
+        let cluster = started(2).await;
+        let service = cluster.parts();
+        for reductions in [vec![Reduction::Count, Reduction::Variance], Vec::new()] {
+            let run = async |crashes: bool| {
+                let spec = JobSpec { reductions: reductions.clone(), ..JobSpec::new(kind.clone()) };
+                let job = service.submit(SubmitRequest { spec, ..sweep(0) }).await.expect("accepted").id;
+                let mut views = service.watch(job).await.expect("watched");
+                let mut results = service.results(job).await.expect("results");
+                if crashes {
+                    while views.next().await.is_some_and(|view| view.shards.done == 0 && !view.state.is_final()) {}
+                    let mut dispatchers = cluster.master.dispatcher();
+                    dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
+                    cluster.worker.agent().borrow().as_ref().expect("an agent").get_cell().kill();
+                    dispatchers.changed().await.expect("a new dispatcher");
+                }
+                let mut output = Vec::new();
+                while let Some(chunk) = timeout(DEADLINE, results.next()).await.expect("the job continues") {
+                    output.extend_from_slice(&chunk.expect("no error"));
+                }
+                output
+            };
+            assert_eq!(run(false).await, run(true).await);
+        }
         cluster.stop().await;
     }
 

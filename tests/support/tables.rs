@@ -66,7 +66,7 @@ fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     .schema;
     let parts = files.map(|file| {
         let location = PartLocation::Uploaded { offset: file.start as u64, bytes: file.len() as u64 };
-        TablePart { name: String::new(), place: location, values: vec![None], rewritten: false }
+        TablePart { name: String::new(), place: location, values: vec![None], rewritten: false, counted: None }
     });
     let index = DatasetIndex::new(parts.into(), schema.clone(), Arc::new(Held(bytes.to_vec())));
     index.build(|_, _| {})?;

@@ -5,6 +5,7 @@ use parking_lot::Mutex;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};
 use quipu_calc::reduce::RunIndex;
+use quipu_calc::table::dataset::ScannedInput;
 use quipu_net::wire::{FileRange, Lease, OutputProof, RunBytes, RunSource, RunSources};
 use quipu_spec::dataset::DatasetSink;
 use quipu_spec::error::Code;
@@ -41,6 +42,8 @@ pub struct OpenJob {
     start: OnceLock<Bytes>,
     /// The destination of the job's rows, if they do not go to the master. Set before its first shard.
     pub sink: OnceLock<JobSink>,
+    /// The scan of the job's table, if a master in this process shares one. Set before its first shard.
+    pub scan: OnceLock<ScannedInput>,
     /// Whether this worker has already checked that the output dataset allows the job's commit.
     pub sink_checked: Mutex<bool>,
     /// A cache of run indexes, keyed by checksum, with their total size in bytes. Every shard of the job needs these
@@ -65,6 +68,7 @@ impl OpenJob {
             tier,
             start: OnceLock::new(),
             sink: OnceLock::new(),
+            scan: OnceLock::new(),
             sink_checked: Mutex::new(false),
             run_indexes: Mutex::default(),
             program: OnceLock::new(),

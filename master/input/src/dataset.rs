@@ -268,7 +268,7 @@ mod tests {
         let (bytes, schema) = (source.len(), infer_columnar(TableFormat::Parquet, source).unwrap().schema);
         let parts = ["s3://lake/a", "s3://lake/b"].into_iter().zip(etags).map(|(url, etag)| {
             let location = PartLocation::Object(PinnedObject { url: url.into(), bytes, etag: etag.into() });
-            TablePart { name: url.into(), place: location, values: Vec::new(), rewritten: false }
+            TablePart { name: url.into(), place: location, values: Vec::new(), rewritten: false, counted: None }
         });
         let (opener, mut last) = (Arc::new(CountingOpener::default()), None);
         let index = DatasetIndex::new(parts.collect(), schema, opener.clone());

@@ -66,7 +66,8 @@ fn table_error(name: &str, error: &TableError) -> ServiceError {
     ServiceError::new(table_code(error), format!("{name}: {error}"))
 }
 
-pub(super) fn table_code(error: &TableError) -> Code {
+/// Returns the code with which a table's error fails a job.
+pub fn table_code(error: &TableError) -> Code {
     if matches!(error.cause(), TableError::Changed) { Code::TableChanged } else { Code::UnreadableTable }
 }
 

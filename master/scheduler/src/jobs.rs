@@ -225,6 +225,12 @@ impl Job {
         self.rows_known.saturating_sub(self.cursor).saturating_sub(self.taken_ahead_rows)
     }
 
+    /// Makes the end of the highest shard the end of the job.
+    pub(crate) fn end_rows(&mut self) {
+        self.rows_known = self.taken_ahead.last_key_value().map_or(self.cursor, |(_, end_row)| *end_row);
+        self.rows_final = true;
+    }
+
     /// Returns the exclusive upper bound of the rows that may be put into shards now.
     fn end_row(&self) -> u64 {
         self.rows_known.min(self.failing.unwrap_or(u64::MAX))

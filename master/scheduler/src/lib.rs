@@ -127,6 +127,12 @@ impl Scheduler {
                     self.settle(job);
                 }
             }
+            SchedulerEvent::RowsEnded { job } => {
+                if let Some(state) = self.jobs.get_mut(job) {
+                    state.end_rows();
+                    self.settle(job);
+                }
+            }
             SchedulerEvent::WindowMoved { job, up_to_row } => {
                 if let Some(state) = self.jobs.get_mut(job) {
                     state.window = up_to_row;

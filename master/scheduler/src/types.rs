@@ -222,6 +222,10 @@ pub enum SchedulerEvent {
         /// Whether `rows` is the final row count.
         last: bool,
     },
+    /// The job needs no new shards, although more rows were announced. Its unfinished shards still run.
+    RowsEnded {
+        job: JobId,
+    },
     /// The backpressure window has moved. No shard that ends beyond `up_to_row` may be leased, except the lowest
     /// unfinished shard if it begins before that row.
     WindowMoved {
@@ -337,6 +341,7 @@ impl SchedulerEvent {
             Self::JobSubmitted { .. }
             | Self::JobRecovered { .. }
             | Self::RowsKnown { .. }
+            | Self::RowsEnded { .. }
             | Self::WindowMoved { .. }
             | Self::JobChanged { .. }
             | Self::JobCancelled { .. }

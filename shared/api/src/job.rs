@@ -128,7 +128,7 @@ pub struct JobView {
     pub submitted_at_ms: u64,
     /// Time from the job's acceptance to its end, or to now.
     pub elapsed_ms: u64,
-    /// The total number of rows, once known.
+    /// The total number of rows, once known. While an embedded job reads a text table, this is an estimate.
     pub rows_total: Option<u64>,
     /// Rows done.
     pub rows_done: u64,

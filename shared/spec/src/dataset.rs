@@ -37,6 +37,18 @@ pub struct TablePart {
     /// Whether the part is a rewritten copy whose lines differ from the named file's. Messages then give row numbers.
     #[serde(default)]
     pub rewritten: bool,
+    /// The row count, if this process has read the file's footer. It is neither sent nor stored.
+    #[serde(skip)]
+    pub counted: Option<CountedRows>,
+}
+
+/// The number of rows in one version of a columnar file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CountedRows {
+    /// The version whose footer was read.
+    pub version: FileVersion,
+    /// The footer's row count.
+    pub rows: u64,
 }
 
 /// The location of a part's bytes.

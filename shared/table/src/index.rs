@@ -129,6 +129,17 @@ impl RecordIndexer {
         (self.quotes == ScanState::Quoted).then_some(self.record_line)
     }
 
+    /// Fails if a file of a table with several `parts` ends inside quotes, because the field would continue into the
+    /// next file.
+    pub(super) fn check_end_of_part(&self, parts: usize) -> Result<(), TableError> {
+        match self.open_quote() {
+            Some(line) if parts > 1 => {
+                Err(TableError::Parts(format!("a quote of the row at line {line} is never closed")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the number of rows seen so far, including a last row that is still incomplete.
     pub fn records(&self) -> u64 {
         self.records

@@ -4,7 +4,7 @@
 //! The client calls [`infer()`] on the start of a file, which determines the [`TableSchema`] of the job. The node that
 //! has the whole file runs a [`RecordIndexer`] over it to find the offset of each block of rows. Workers can share the
 //! indexing through [`dataset::range_index`]. A shard is the byte range between two block offsets, and a worker reads
-//! it with a [`TableReader`].
+//! it with a [`TableReader`]. An embedded job indexes and reads in one pass, with a [`dataset::TextScan`].
 //!
 //! CSV records are split as by the `csv` crate: a quote is special only as the first byte of a field, and `\n`, `\r`
 //! and `\r\n` end a record. Lines of only blanks and delimiters are skipped. In JSON lines, every line that is not

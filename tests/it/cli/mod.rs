@@ -18,6 +18,7 @@ mod objects;
 mod plans;
 mod rows;
 mod several;
+mod single_pass;
 mod statistics;
 mod store;
 mod submit;

@@ -16,6 +16,7 @@ use outputs::{Finished, Outputs, UNACKNOWLEDGED_BYTES_MAX};
 use crate::task::{AttemptFailure, JobSink, OpenJob, RunByteCounter, ShardTask, TaskInput};
 use bytes::{Bytes, BytesMut};
 use quipu_calc::program::{ProgramInput, ProgramOutput, RunControl};
+use quipu_calc::table::dataset::ScannedInput;
 use quipu_net::host::HostLoad;
 use quipu_net::wire::{
     CHUNK_BYTES, CHUNKS_IN_FLIGHT, HeldShard, Hello, INLINE_BYTES_MAX, Lease, RunSources, SPARE_SLOTS, ShardInput,
@@ -76,6 +77,8 @@ pub enum CoreEvent {
     Connected,
     Disconnected,
     Commanded(WorkerCommand),
+    /// A master in this process shares its scan of an open job's table. The job's leases then name no input.
+    ScanShared(JobId, ScannedInput),
     /// A slot's executor was started, or started again.
     ExecutorReady(Slot),
     AttemptFinished {
@@ -220,6 +223,11 @@ impl WorkerCore {
                 self.queue.clear();
             }
             CoreEvent::Commanded(command) => self.handle_command(now, command, effects),
+            CoreEvent::ScanShared(job, scan) => {
+                if let Some(job) = self.jobs.get(&job) {
+                    job.scan.get_or_init(|| scan);
+                }
+            }
             CoreEvent::ExecutorReady(slot) => {
                 let before = std::mem::replace(&mut self.slots[slot], SlotState::Idle);
                 if let SlotState::Running(RunningAttempt { lease, .. }) = before {
@@ -467,7 +475,9 @@ impl WorkerCore {
             return Err(format!("job {} is not open here", lease.job));
         };
         let (input, transfer) = match input {
-            ShardInput::Generated => (TaskInput::Here(ProgramInput::Generated), None),
+            ShardInput::Generated => {
+                (TaskInput::Here(job.scan.get().cloned().map_or(ProgramInput::Generated, ProgramInput::Scanned)), None)
+            }
             ShardInput::Formulas(formulas) => (TaskInput::Here(ProgramInput::Formulas(formulas)), None),
             ShardInput::File(range) => (TaskInput::File(range), None),
             ShardInput::Unindexed(range) => (TaskInput::Unindexed(range), None),

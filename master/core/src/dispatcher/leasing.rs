@@ -8,6 +8,7 @@ use crate::jobs::attempts::{AttemptPhase, NewAttempt};
 use crate::jobs::entry::JobEntry;
 use bytes::Bytes;
 use quipu_api::service::{Code, ServiceError};
+use quipu_calc::table::dataset::ScannedInput;
 use quipu_master_input::dataset::RowIndex;
 use quipu_master_input::table_index::{PulledShard, TableLocation};
 use quipu_master_stages::graph::{StageGraph, bytes_of};
@@ -67,6 +68,9 @@ impl Leasing<'_> {
             let (spec, traceparent) = (Arc::clone(&entry.admitted.lean_spec), entry.traceparent.clone());
             let limits = self.ctx.args.formula_limits.clone();
             self.peers.send(worker, WorkerCommand::OpenJob { job: lease.job, spec, limits, traceparent });
+            if let (Some(scan), Some(order), Some(peer)) = (&entry.scan, entry.block_order(), self.peers.get(worker)) {
+                peer.link.share_scan(lease.job, ScannedInput { scan: Arc::clone(&scan.text), order });
+            }
             if let Some(mut sink) = entry.admitted.spec.sink.clone() {
                 if !entry.admitted.workers_merge() {
                     // Workers start a new file after this many rows: the requested count, as rounded by the job's plan.
@@ -192,6 +196,7 @@ impl Leasing<'_> {
                 Some(ShardInput::Formulas(formulas.to_vec()))
             }
             JobKind::Sweep { .. } | JobKind::Sample { .. } => Some(ShardInput::Generated),
+            JobKind::Map { .. } if entry.scan.is_some() => Some(ShardInput::Generated),
             JobKind::Map { .. } => {
                 let index = entry.index.as_ref()?;
                 if self.opens_files(entry)

@@ -213,6 +213,8 @@ pub(crate) enum DispatcherMessage {
     WorkerExpelled(WorkerId),
     /// The indexing of a job's table has found more rows, or has failed.
     Indexed(JobId, Result<IndexProgress, ServiceError>),
+    /// The master has read ahead in the scan of a job's table.
+    Scanned(JobId),
     /// A job's table needs an index stage on the workers.
     IndexWanted(JobId, Box<IndexAssembly>),
     /// The input of a job's final stage (merge or commit) was read from the records of its shards.
@@ -306,6 +308,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::WorkerReplaced(worker) => state.worker_replaced(worker),
             DispatcherMessage::WorkerExpelled(worker) => state.worker_expelled(worker),
             DispatcherMessage::Indexed(job, found) => state.rows_indexed(job, found),
+            DispatcherMessage::Scanned(job) => state.follow_scan(job),
             DispatcherMessage::IndexWanted(job, assembly) => state.begin_index_stage(job, *assembly),
             DispatcherMessage::StagePrepared(job, stage) => state.begin_prepared_stage(job, stage),
             DispatcherMessage::OutputRecorded(job, output, outcome) => state.output_recorded(job, output, outcome),

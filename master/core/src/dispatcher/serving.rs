@@ -179,17 +179,18 @@ pub(super) fn submission(
     plan.fail_fast |= entry.admitted.stops_at_limit();
     plan.up_to_row = window(entry).unwrap_or(u64::MAX);
     let job = entry.id;
-    let progress = &entry.recorded().progress;
+    let recorded = entry.recorded();
+    let progress = &recorded.progress;
     if let Some(recheck) = &entry.recheck {
         plan.verification = Verification::default();
         let done = recheck.schedule(&mut plan, progress);
         return SchedulerEvent::JobRecovered { job, plan, done };
     }
-    if progress.shards == 0 {
+    if progress.shards == 0 && entry.scan.is_none() {
         return SchedulerEvent::JobSubmitted { job, plan };
     }
     let range = |&(first_row, end_row): &(u64, u64)| RowRange { first_row, rows: end_row - first_row };
-    let done = Done {
+    let mut done = Done {
         ranges: progress.ranges.iter().map(range).collect(),
         shards: progress.shards,
         next_shard: progress.next_shard,
@@ -199,6 +200,9 @@ pub(super) fn submission(
     // The index is being rebuilt, but the recorded rows are known to exist.
     let done_rows = progress.ranges.last().map_or(0, |&(_, end_row)| end_row);
     plan.rows_known = plan.rows_known.max(done_rows);
+    if let Some(scan) = &entry.scan {
+        scan.schedule(&mut plan, &mut done, recorded.pass());
+    }
     SchedulerEvent::JobRecovered { job, plan, done }
 }
 

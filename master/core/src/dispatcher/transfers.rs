@@ -8,6 +8,7 @@
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use quipu_api::service::ServiceError;
+use quipu_calc::table::dataset::ScannedInput;
 use quipu_dataset::encode::count_arrow_rows;
 use quipu_master_results::log::{ResultLog, StoredRows};
 use quipu_master_store::ledger::StorageReservation;
@@ -38,6 +39,8 @@ const RENEWAL_PERIOD_MIN: Duration = Duration::from_millis(10);
 pub trait WorkerConnection: Send + Sync + 'static {
     /// Sends a command. Never blocks; a command that can't be sent is lost with the connection, and its lease expires.
     fn send(&self, command: WorkerCommand);
+    /// Passes the scan of an open job's table to a worker in this process, in order with the commands.
+    fn share_scan(&self, _job: JobId, _scan: ScannedInput) {}
     /// Closes the connection. The close is reported like any other disconnect.
     fn close(&self);
     /// Returns whether the worker holds the cluster's secret, and so is fully trusted.

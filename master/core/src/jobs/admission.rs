@@ -59,6 +59,8 @@ pub struct Admission {
     pub data_zones: Arc<super::data_zones::DataZones>,
     /// In an embedded cluster with a memory limit, the memory for rows that wait for their client's sort.
     pub unsorted_bytes_max: Option<u64>,
+    /// If all workers are in this process, the memory for a job's text between its reading and its shards.
+    pub scan_bytes_max: Option<u64>,
 }
 
 pub struct AdmittedJob {
@@ -124,6 +126,7 @@ impl Admission {
             library,
             data_zones: Arc::default(),
             unsorted_bytes_max: None,
+            scan_bytes_max: None,
         }
     }
 

@@ -6,12 +6,14 @@ use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::attempts::AttemptTable;
 use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::Recheck;
+use crate::jobs::scan::JobScan;
 use crate::jobs::view::view_with_progress;
 use crate::schedules::ScheduleFigures;
 use parking_lot::{Mutex, MutexGuard};
 use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
 use quipu_calc::budget::Charge;
 use quipu_calc::reduce::JobReducers;
+use quipu_calc::table::dataset::BlockOrder;
 use quipu_master_input::dataset::RowIndex;
 use quipu_master_results::log::ResultLog;
 use quipu_master_stages::partials::{Recorded, SpillSpace, job_error};
@@ -46,8 +48,9 @@ pub struct JobEntry {
     /// The number of retries so far.
     pub(crate) retries: u32,
     pub(crate) results: Arc<ResultLog>,
-    /// The byte offsets of the table's records, for a `map`.
+    /// The byte offsets of the table's records, for a `map` without a `scan`.
     pub(crate) index: Option<Arc<RowIndex>>,
+    pub(crate) scan: Option<Arc<JobScan>>,
     /// Whether the job is suspended until there is disk space for its results.
     pub(crate) is_held: AtomicBool,
     /// Set if the job verifies another job by executing its shards again.
@@ -70,6 +73,7 @@ quipu_spec::impl_send_sync!(JobEntry {
     retries,
     results,
     index,
+    scan,
     is_held,
     recheck,
     lookups,
@@ -101,6 +105,7 @@ impl JobEntry {
             retries: record.retries,
             results,
             index,
+            scan: None,
             is_held: AtomicBool::new(false),
             recheck: None,
             lookups: Arc::default(),
@@ -123,6 +128,27 @@ impl JobEntry {
 
     pub(crate) fn rows_total(&self) -> Option<u64> {
         self.view.borrow().rows_total
+    }
+
+    /// Returns the order of the blocks in the current pass, if the job has a scan and may lease shards.
+    pub(crate) fn block_order(&self) -> Option<BlockOrder> {
+        self.scan.as_ref()?.order(self.recorded().pass())
+    }
+
+    /// Returns whether the ranges of the job's shards are tickets instead of row numbers.
+    pub(crate) fn leases_tickets(&self) -> bool {
+        self.block_order() == Some(BlockOrder::Interleaved)
+    }
+
+    /// Stops the indexing or the scan of the job's table.
+    pub(crate) fn stop_reading(&self) {
+        if let Some(index) = &self.index {
+            index.stop();
+        }
+        if let Some(scan) = &self.scan {
+            scan.text.stop();
+            self.update(|view| view.rows_total = scan.rows_total());
+        }
     }
 
     pub(crate) fn view(&self) -> JobView {
@@ -216,7 +242,9 @@ impl JobEntry {
 
     /// Like [`Self::charge_memory`], but never spills or compacts groups, which is slow.
     pub(crate) fn charge_without_compacting(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
-        let bytes = self.partial_bytes() + self.index.as_ref().map_or(0, |index| index.memory_bytes());
+        let bytes = self.partial_bytes()
+            + self.index.as_ref().map_or(0, |index| index.memory_bytes())
+            + self.scan.as_ref().map_or(0, |scan| scan.text.index_bytes());
         let can_spill =
             self.results.is_on_disk() && self.recorded().groups().is_some_and(|all| all.unspilled_bytes() > 0);
         let budget = ledger.budget(HeldKind::Jobs, Some(&self.admitted.spec.queue.namespace));

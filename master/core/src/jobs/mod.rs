@@ -11,6 +11,7 @@ pub mod opening;
 mod pipelines;
 pub(crate) mod planning;
 pub mod recheck;
+pub(crate) mod scan;
 pub(crate) mod sizing;
 mod storage_rules;
 pub(crate) mod submission;

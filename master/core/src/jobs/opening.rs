@@ -5,6 +5,7 @@ use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::entry::{JobEntry, JobTable};
 use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::{Recheck, SignBytes};
+use crate::jobs::scan::JobScan;
 use crate::schedules::ScheduledUploads;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -69,8 +70,9 @@ impl JobOpener {
         if let Some(fetch) = self.fetch_uploads([&*admitted.spec]) {
             blobs::wait_for(fetch)?;
         }
+        let scan = JobScan::open(&self.admission.get(), &admitted);
         let index = match &admitted.spec.kind {
-            JobKind::Map { input, schema, .. } => {
+            JobKind::Map { input, schema, .. } if scan.is_none() => {
                 let namespace = &admitted.spec.queue.namespace;
                 let early = self.early_input(&admitted.spec);
                 let early =
@@ -101,6 +103,7 @@ impl JobOpener {
         let mut entry = JobEntry::new(job, &record, age, admitted, recorded, Arc::new(results), index);
         entry.end_results_before(&entry.recorded().progress.errors);
         entry.recheck = recheck;
+        entry.scan = scan.map(Arc::new);
         entry.lookups = Arc::new(LookupFiles::open(self, &entry.admitted.spec)?);
         Ok(entry)
     }

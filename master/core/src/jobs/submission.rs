@@ -23,8 +23,9 @@ use quipu_net::spec_json::SpecJson;
 use quipu_node::files::SharedDirs;
 use quipu_spec::dataset::run_id;
 use quipu_spec::ids::{JobId, ScheduleId};
-use quipu_spec::job::{JobKind, JobSpec, ResultFormat};
+use quipu_spec::job::{FileVersion, JobKind, JobSpec, ResultFormat, TableInput};
 use quipu_workbook::value_of_earlier_pass;
+use std::os::unix::fs::MetadataExt;
 
 /// The number of copies of a function definition that a new job makes: in its spec, in the spec for workers, as JSON,
 /// and in the store's buffers.
@@ -182,9 +183,15 @@ impl JobOpener {
         let total = if checks_total { total.map(str::to_owned) } else { None };
         let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
         self.admission.get().check_files(input)?;
+        // A client in this process has opened the files whose rows it has counted, so their status is enough.
+        let are_readable = self.admission.get().dirs == SharedDirs::Any
+            && matches!(input, TableInput::Dataset(dataset) if dataset.parts.iter().all(|part| part.counted.is_some()));
         let files = input.shared_files_mut();
         let threads = quipu_calc::cores().min(files.len() / THREAD_FILES_MIN);
         let versions = in_parallel(&files, threads, |(path, _)| {
+            if are_readable && let Ok(facts) = std::fs::metadata(path) {
+                return Ok(FileVersion::from_stat(facts.len(), facts.mtime(), facts.mtime_nsec()));
+            }
             self.shared_location(&spec.queue.namespace, path)?.open().map(|file| file.version())
         });
         for ((path, version), current) in files.into_iter().zip(versions) {

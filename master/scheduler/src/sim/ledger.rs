@@ -381,6 +381,7 @@ impl Ledger {
             }
             SchedulerEvent::TimerFired => self.armed_at = None,
             SchedulerEvent::JobRecovered { .. } | SchedulerEvent::JobCancelled { .. } => {}
+            SchedulerEvent::RowsEnded { .. } => unreachable!("simulated jobs announce only rows that exist"),
             SchedulerEvent::JobRestricted { .. }
             | SchedulerEvent::WorkersAdmitted { .. }
             | SchedulerEvent::JobUnrestricted { .. } => unreachable!("the simulator of storage sends these"),

@@ -158,6 +158,15 @@ fn incomplete_block_is_not_leased_until_the_input_ends() {
 }
 
 #[test]
+fn job_whose_rows_end_early_finishes_its_shards() {
+    let mut fixture = Fixture::new();
+    fixture.join(1, 1, 1);
+    let sent = leases(&fixture.submit(JobPlan { rows_final: false, ..plan(1 << 40) }))[0];
+    assert_eq!(outcome(&fixture.step(SchedulerEvent::RowsEnded { job: JOB })), None);
+    assert_eq!(outcome(&fixture.complete(sent)), Some(JobOutcome::Succeeded));
+}
+
+#[test]
 fn streaming_job_ends_only_after_its_row_count_is_final() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 2);

@@ -59,7 +59,10 @@ impl OpenFile {
                 let opened = unpack(schema.format, bytes).and_then(|source| ColumnarFile::open(schema.format, source));
                 (UPLOADED, Arc::new(opened.map_err(|error| at(UPLOADED, error))?))
             }
-            ProgramInput::Dataset(_) | ProgramInput::Generated | ProgramInput::Formulas(_) => return Ok(None),
+            ProgramInput::Dataset(_)
+            | ProgramInput::Scanned(_)
+            | ProgramInput::Generated
+            | ProgramInput::Formulas(_) => return Ok(None),
         }))
     }
 

@@ -49,6 +49,7 @@ impl Fingerprints {
                 hash_file(0, &PartBytes::File(Arc::clone(file)), *offset..offset.saturating_add(*len))?
             }
             ProgramInput::Dataset(slices) => slices.fingerprint(hash_file)?,
+            ProgramInput::Scanned(_) => return None,
         };
         digest(&(program_hash.as_bytes(), rows, input_hash.as_bytes()))
     }

@@ -37,6 +37,7 @@ mod sort_keys;
 mod sorted_rows;
 mod streamed;
 mod supplied;
+mod text_rows;
 mod threshold;
 pub mod totals;
 mod uncertainty;
@@ -66,7 +67,7 @@ use quipu_kernel::budget::Charge;
 use quipu_spec::block::RowError;
 use quipu_spec::evaluation::EvalTier;
 use quipu_table::TableFile;
-use quipu_table::dataset::PartSlices;
+use quipu_table::dataset::{PartSlices, ScannedInput};
 use std::sync::Arc;
 
 /// The locally available input of a shard.
@@ -89,6 +90,8 @@ pub enum ProgramInput {
     Records(Bytes),
     /// Rows of the parts of a dataset.
     Dataset(Arc<PartSlices>),
+    /// Blocks of a text table that this process reads once for all shards.
+    Scanned(ScannedInput),
 }
 
 /// The output of a shard.

@@ -12,11 +12,12 @@ use super::filter::{Filter, FilterRun};
 use super::formula_run::{BlockRows, FormulaRun};
 use super::formulas::Reduced;
 use super::grid::{ShardGrid, reduce_without_inputs};
-use super::nulls::{BlockFill, NullValue, take_cell_errors};
+use super::nulls::{BlockFill, take_cell_errors};
 use super::output::ShardText;
 use super::sheet::ValueSource;
 use super::streamed::StreamedRows;
 use super::supplied::SupplyRun;
+use super::text_rows::{ParsedRows, ShardRecords};
 use super::threshold::Threshold;
 use super::uncertainty::replicates_of;
 use super::{JobProgram, ProgramInput, ProgramOutput, RunControl};
@@ -34,10 +35,9 @@ use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::block::{Block, Column, Decimals, RowError, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::evaluation::EvalTier;
-use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar, TableSchema};
-use quipu_table::TableReader;
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar};
 use quipu_table::columnar::{ROW_BYTES_AT_ONCE, part_of_block};
-use quipu_table::render::{MapRenderer, RESULT_BYTES_GUESS, ReplacedCells, RowRenderer};
+use quipu_table::render::{RESULT_BYTES_GUESS, RowRenderer};
 use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
@@ -131,22 +131,35 @@ pub(super) struct ShardRun<'a> {
 }
 
 impl ShardRun<'_> {
+    fn first_row(&self) -> u64 {
+        if let ProgramInput::Scanned(input) = self.input { input.first_row(&self.range) } else { self.range.start }
+    }
+
+    /// Returns the expected size of the output for records of this length.
+    fn output_bytes(&self, input_bytes: u64) -> u64 {
+        input_bytes + RESULT_BYTES_GUESS as u64 * (self.range.end - self.range.start)
+    }
+
     fn finish(&self, spec: &JobSpec, result: Result<ProgramOutput, StepError>) -> Result<ProgramOutput, RunError> {
         result.and_then(|output| self.add_error_locations(spec, output)).map_err(|error| match error {
-            StepError::Memory(over) => RunError::Memory { first: self.range.start + 1, over },
+            StepError::Memory(over) => RunError::Memory { first: self.first_row() + 1, over },
             StepError::Run(error) => error,
         })
     }
 
     /// Prefixes the error messages of a dataset's failed rows with their file and line.
     fn add_error_locations(&self, spec: &JobSpec, mut output: ProgramOutput) -> Result<ProgramOutput, StepError> {
-        if let (JobKind::Map { schema, .. }, ProgramInput::Dataset(slices)) = (&spec.kind, self.input)
-            && !self.control.keeps_errors()
-        {
-            let rows: Vec<u64> = output.errors.iter().map(|error| error.row - self.range.start).collect();
-            for (error, location) in output.errors.iter_mut().zip(slices.locations(schema, &rows)?) {
-                error.message = format!("{location}: {}", error.message);
+        let rows = |first: u64| Vec::from_iter(output.errors.iter().map(|error| error.row - first));
+        let locations = match (&spec.kind, self.input) {
+            _ if self.control.keeps_errors() => Vec::new(),
+            (JobKind::Map { schema, .. }, ProgramInput::Dataset(slices)) => {
+                slices.locations(schema, &rows(self.range.start))?
             }
+            (_, ProgramInput::Scanned(input)) => input.locations(&rows(0))?,
+            _ => Vec::new(),
+        };
+        for (error, location) in output.errors.iter_mut().zip(locations) {
+            error.message = format!("{location}: {}", error.message);
         }
         Ok(output)
     }
@@ -172,6 +185,12 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
             prepared.file.check()?;
             result
         }
+        (JobKind::Map { schema, .. }, ProgramInput::Scanned(input)) => {
+            let rows = ParsedRows::new(prepared, schema, ShardRecords::Scanned(input.blocks(&task.range, task.memory)));
+            let capacity =
+                if prepared.renders_records() { task.output_bytes(input.scan.bytes_of(&task.range)) } else { 0 };
+            Shard::new(task, prepared, capacity)?.run(RowsInColumns::new(rows, prepared, task.memory)?)
+        }
         (JobKind::Map { schema, .. }, input) => {
             if let Some(rows) = StreamedRows::open(prepared, (input, schema), task.range.start, task.memory)? {
                 return Shard::new(task, prepared, 0)?.run(RowsInColumns::new(rows, prepared, task.memory)?);
@@ -180,28 +199,9 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
                 ProgramInput::Dataset(slices) => slices.records(schema, task.memory)?,
                 _ => (table_bytes(input)?, task.memory.charge(0)?),
             };
-            let reader = prepared.text_reader(schema, &bytes, task.range.start)?;
-            // Check input keys for clashes with computed column names only if all inputs are written. If columns are
-            // selected, the other input keys are not written and cannot clash.
-            let names = if prepared.layout.keeps_inputs() { prepared.layout.names() } else { &[] };
-            let reader = if !spec.reduces() { reader.for_output(spec.cell_format(), names) } else { reader };
-            // Without `select`, the options `drop`, `rename` and `unique` without keys refer to all input columns. In
-            // that case, reject JSON keys that are not in the schema.
-            let is_edited = !(prepared.layout.keeps_inputs() || (spec.drop.is_empty() && spec.rename.is_empty()));
-            let means_all = spec.select.is_empty() && (is_edited || spec.unique.as_ref().is_some_and(Vec::is_empty));
-            let reader = if means_all { reader.refusing_new_keys() } else { reader };
-            let renderer = MapRenderer::new(schema, &prepared.layout, spec.cell_format());
-            let (null_values, wanted) = (prepared.replaced_columns(), &prepared.wanted[..]);
-            let rows = TableRows {
-                reader,
-                records: Vec::new(),
-                bytes: &bytes,
-                renderer,
-                null_values,
-                wanted,
-                replaced: Vec::new(),
-            };
-            let capacity = bytes.len() as u64 + RESULT_BYTES_GUESS as u64 * (task.range.end - task.range.start);
+            let reader = prepared.shard_reader(schema, &bytes, task.range.start)?;
+            let rows = ParsedRows::new(prepared, schema, ShardRecords::Whole(&bytes, reader));
+            let capacity = task.output_bytes(bytes.len() as u64);
             Shard::new(task, prepared, capacity)?.run(RowsInColumns::new(rows, prepared, task.memory)?)
         }
         (JobKind::Sweep { .. } | JobKind::Sample { .. }, _) => {
@@ -256,20 +256,6 @@ fn run_eval(task: &ShardRun<'_>, prepared: &JobProgram, formulas: &[String]) -> 
 }
 
 impl JobProgram {
-    /// Returns a reader that parses the columns that the job needs from CSV or JSON records.
-    pub(super) fn text_reader<'a>(
-        &self,
-        schema: &TableSchema,
-        bytes: &'a [u8],
-        first_row: u64,
-    ) -> Result<TableReader<'a>, RunError> {
-        let own = self.wanted.partition_point(|variable| *variable < self.own_columns());
-        let (typed, texts) = self.wanted_columns.split_at(own);
-        TableReader::with_texts(schema, typed, texts, bytes, first_row)
-            .map(|reader| reader.copying(&self.copied))
-            .map_err(|error| RunError::Table(error.to_string()))
-    }
-
     /// Prepares a formula of an `eval` job. As in a request, an absent declared variable is null if the formula can
     /// have a value without it.
     fn evaluator(&self, text: &str, symbols: &Symbols) -> Result<Evaluator, FormulaError> {
@@ -308,7 +294,7 @@ fn table_bytes(input: &ProgramInput) -> Result<Bytes, RunError> {
             let bytes = usize::try_from(*len).map_err(|error| RunError::Input(error.to_string()))?;
             Ok(file.read(*offset, bytes).map_err(|error| RunError::from_file_error(file.path(), error))?.into())
         }
-        ProgramInput::Generated | ProgramInput::Formulas(_) | ProgramInput::Dataset(_) => {
+        ProgramInput::Generated | ProgramInput::Formulas(_) | ProgramInput::Dataset(_) | ProgramInput::Scanned(_) => {
             Err(RunError::Input("a map shard came without bytes".into()))
         }
     }
@@ -404,33 +390,6 @@ impl Rows for GeneratedRows<'_> {
     }
 }
 
-struct TableRows<'a> {
-    reader: TableReader<'a>,
-    records: Vec<Range<usize>>,
-    bytes: &'a [u8],
-    renderer: MapRenderer,
-    null_values: Vec<NullValue>,
-    /// For each column of a block, the index of its variable.
-    wanted: &'a [usize],
-    /// The null or unreadable cells of the last block that are replaced in the output.
-    replaced: Vec<ReplacedCells>,
-}
-
-impl Rows for TableRows<'_> {
-    fn next(&mut self, block: &mut Block) -> Result<bool, StepError> {
-        let rows = self.reader.next_block(block, &mut self.records);
-        let rows = rows.map_err(|error| RunError::Table(error.to_string()))?;
-        self.replaced = self.null_values.iter().filter_map(|column| column.cells_of(block, self.wanted)).collect();
-        Ok(rows > 0)
-    }
-
-    fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError> {
-        Ok(out.write(|out| {
-            self.renderer.render_replacing((self.bytes, &self.records), &self.replaced, block, values, out)
-        })?)
-    }
-}
-
 /// A running shard, with the results that it has accumulated so far.
 struct Shard<'a> {
     task: &'a ShardRun<'a>,
@@ -505,14 +464,17 @@ impl<'a> Shard<'a> {
             self.formulas.only_for_sums(&self.reduced.columns);
         }
         let wants_inputs = self.reducers.as_ref().is_none_or(JobReducers::wants_inputs);
+        // A scan supplies exactly the shard's blocks, but their rows may lie outside its range.
+        let (range, is_scanned) = (&self.task.range, matches!(self.task.input, ProgramInput::Scanned(_)));
+        let own_end = if is_scanned { u64::MAX } else { range.end };
         // Stop at the shard's end row, because a shard whose range was shortened still has its whole input text. A
         // shard with Parquet output reads past its end row to complete a row group.
-        let end = if self.spec.format == RowFormat::Parquet { u64::MAX } else { self.task.range.end };
+        let end = if self.spec.format == RowFormat::Parquet { u64::MAX } else { own_end };
         while rows.next(&mut block)? && block.first_row < end {
             let len = block.len as u64;
             // Do not count rows beyond the shard's range. They are read only to complete a row group, and another shard
             // counts them.
-            let counted = len.min(self.task.range.end.saturating_sub(block.first_row));
+            let counted = len.min(own_end.saturating_sub(block.first_row));
             // Groups and selected rows need no empty blocks, unlike the reductions that merge by block number. The
             // first block is never skipped, because it loads the groups of an earlier pass.
             if self.rows > 0 && filter.is_some() && rows.is_pruned() && (is_grouped || rows.select(Some(&[]))?) {
@@ -565,7 +527,7 @@ impl<'a> Shard<'a> {
                 }
             }
             self.reduce(&block, own.offsets, &mut values)?;
-            self.formulas.errors.retain(|error| error.row < self.task.range.end);
+            self.formulas.errors.retain(|error| error.row < own_end);
             self.rows += counted;
             self.task.control.add_rows(counted);
             let errors = &self.formulas.errors;
@@ -588,7 +550,12 @@ impl<'a> Shard<'a> {
                     break;
                 }
             } else if self.reducers.as_ref().is_some_and(JobReducers::is_full) {
-                rows_left = self.task.range.end - (block.first_row + len);
+                let next = if is_scanned {
+                    range.start + self.rows.next_multiple_of(BLOCK_ROWS)
+                } else {
+                    block.first_row + len
+                };
+                rows_left = range.end.saturating_sub(next);
                 break;
             }
         }

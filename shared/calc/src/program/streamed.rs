@@ -45,9 +45,8 @@ impl<'a> StreamedRows<'a> {
         first_row: u64,
         memory: &'a RunMemory,
     ) -> Result<Option<Self>, StepError> {
-        let writes_columns = prepared.spec.cell_format().is_columnar();
         let (bytes, read): (_, ReadText<'a>) = match input {
-            _ if prepared.reducers.is_none() && !writes_columns => return Ok(None),
+            _ if prepared.renders_records() => return Ok(None),
             ProgramInput::File { file, offset, len } => {
                 let read = |offset, out: &mut [u8]| {
                     file.read_into(offset, out).map_err(|error| RunError::from_file_error(file.path(), error))?;
@@ -106,10 +105,7 @@ impl Rows for StreamedRows<'_> {
         while !self.unparsed.is_empty() {
             self.fill()?;
             let bytes = &self.buffer[self.buffered.clone()];
-            let mut reader = self.prepared.text_reader(self.schema, bytes, self.next_row)?;
-            if self.prepared.reducers.is_none() {
-                reader = reader.refusing_new_keys();
-            }
+            let mut reader = self.prepared.block_reader(self.schema, bytes, self.next_row)?;
             let rows =
                 reader.next_block(block, &mut self.records).map_err(|error| RunError::Table(error.to_string()))?;
             let mut used = self.records.last().map_or(0, |record| record.end);

@@ -8,6 +8,7 @@ use quipu_calc::table::{ColumnRole, INFER_BYTES_MAX, Inferred, SpellingSearch, T
 use quipu_spec::dataset::PartLocation;
 use quipu_spec::job::{ColumnType, TableColumn};
 use std::collections::HashSet;
+use std::sync::Arc;
 
 /// The minimum number of bytes that are charged to the read budget for each object in an object store, because each
 /// object costs a request.
@@ -35,7 +36,7 @@ impl PartReader<'_> {
 
     /// Reads up to [`INFER_BYTES_MAX`] bytes of the text files to infer the types of columns that the job needs but
     /// that are empty in every file's sample.
-    pub(super) fn fill_empty_columns(&self, parts: &mut [(ReadyPart, Inferred)]) -> Result<(), DatasetError> {
+    pub(super) fn fill_empty_columns(&self, parts: &mut [(ReadyPart, Arc<Inferred>)]) -> Result<(), DatasetError> {
         if parts.iter().all(|(_, part)| part.empty.is_empty() || part.schema.format.is_columnar()) {
             return Ok(());
         }
@@ -60,7 +61,7 @@ impl PartReader<'_> {
             if bytes_left > 0 {
                 let head;
                 (head, is_whole) = self.long_head(ready, &mut bytes_left)?;
-                part.fill_empty(&indices, &head, is_whole);
+                Arc::make_mut(part).fill_empty(&indices, &head, is_whole);
             }
             ready.may_have_later_values = !is_whole;
         }

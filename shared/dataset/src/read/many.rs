@@ -7,6 +7,7 @@ use super::pattern::{FileOrigin, FoundFile};
 use crate::dir::layout::dataset_dirs;
 use crate::dir::{DatasetVersion, WrittenTypes};
 use crate::error::DatasetError;
+use parking_lot::Mutex;
 use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
 use quipu_calc::table::dataset::{
     OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, declare_type, given_type, in_parallel, respell_keys,
@@ -32,6 +33,8 @@ const COPIED_AT_ONCE: usize = 1 << 20;
 
 /// A file, paired with the values of its path-derived columns (partition values and the file name column).
 type Valued = (FoundFile, Vec<Option<String>>);
+/// A file with its schema, which it may share with other files.
+type InferredPart = (ReadyPart, Arc<Inferred>);
 
 impl PartReader<'_> {
     /// Returns the parts of the table, its schema, and the versions of the datasets in it.
@@ -46,10 +49,11 @@ impl PartReader<'_> {
             let failure = |error: TableError| DatasetError::Table(error.in_part(&file.name));
             let ready = self.prepare(file, Vec::new(), self.options.usage.may_overlap)?;
             let inferred = self.infer(&ready, INFER_ROWS_MAX).map_err(failure)?;
-            let mut parts = [(ready, inferred)];
+            let mut parts = [(ready, Arc::new(inferred))];
             self.fill_empty_columns(&mut parts)?;
             let [(ready, mut inferred)] = parts;
             restore_types(&file.name, &mut inferred, &written);
+            let mut inferred = Arc::unwrap_or_clone(inferred);
             inferred.apply_types(&self.options.types_text()).map_err(failure)?;
             (vec![ready], inferred)
         } else {
@@ -88,7 +92,7 @@ impl PartReader<'_> {
             restore_types(&ready.part.name, inferred, written);
         }
         let skipped = drop_other_texts(&mut parts, paths);
-        let named: Vec<_> = parts.iter().map(|(ready, inferred)| (ready.part.name.as_str(), inferred)).collect();
+        let named: Vec<_> = parts.iter().map(|(ready, inferred)| (ready.part.name.as_str(), &**inferred)).collect();
         self.check_file_column(&named, columns)?;
         let (usage, types) = (&self.options.usage, self.options.types_text());
         // Treat all columns as read only for a text table. For a columnar table, the job's compiler determines exactly
@@ -229,7 +233,8 @@ impl PartReader<'_> {
         }
         // Allow zero-padded numbers in partition values only if Quipu wrote none of the files. Quipu never pads
         // numbers, so in its datasets a leading zero means that the value is text.
-        let may_pad = valued.iter().all(|(file, _)| dataset_dirs(&file.name).is_empty());
+        let may_pad = (keys.is_empty() && self.options.file_column.is_none())
+            || valued.iter().all(|(file, _)| dataset_dirs(&file.name).is_empty());
         let types = self.options.types_text();
         let column = |(index, key): (usize, &String)| {
             let values = valued.iter().filter_map(|(_, values)| values[index].as_deref()).collect();
@@ -252,7 +257,9 @@ impl PartReader<'_> {
     /// first file to supply the schema.
     fn prune(&self, files: &[Valued], columns: &[PathColumn]) -> Result<Vec<Valued>, DatasetError> {
         let mut kept = Vec::new();
-        let are_alike = |one: &Valued, other: &Valued| one.1 == other.1 && one.0.partitions() == other.0.partitions();
+        let are_alike = |one: &Valued, other: &Valued| {
+            columns.is_empty() || (one.1 == other.1 && one.0.partitions() == other.0.partitions())
+        };
         for alike in files.chunk_by(are_alike) {
             let ((file, values), mut known) = (&alike[0], self.options.usage.bindings.clone());
             for (column, text) in columns.iter().zip(values) {
@@ -273,17 +280,18 @@ impl PartReader<'_> {
         Ok(if kept.is_empty() { files.iter().take(1).cloned().collect() } else { kept })
     }
 
-    fn look_at(&self, files: &[Valued], keys: &[PathColumn]) -> Result<Vec<(ReadyPart, Inferred)>, DatasetError> {
+    fn look_at(&self, files: &[Valued], keys: &[PathColumn]) -> Result<Vec<InferredPart>, DatasetError> {
         let cores = quipu_calc::cores();
         let is_far = files.iter().any(|(file, _)| matches!(file.origin, FileOrigin::Object(_)));
         let threads = if is_far { cores.max(OPENED_AT_ONCE) } else { cores };
         let has_failed = std::sync::OnceLock::new();
+        let latest = Mutex::new(None);
         let look = |(file, values): &Valued| -> Result<_, DatasetError> {
             let mut ready = self.prepare(file, values.clone(), false)?;
             let Some(inferred) = self.infer_unless_empty(&ready, ROWS_OF_EACH)? else { return Ok(None) };
             ready.close(&inferred);
             check_own_columns(file, &inferred, keys)?;
-            Ok(Some((ready, inferred)))
+            Ok(Some((ready, shared_schema(inferred, &latest))))
         };
         let looked = in_parallel(files, threads, |file| match has_failed.get() {
             Some(()) => Ok(None),
@@ -293,8 +301,8 @@ impl PartReader<'_> {
         let mut lacking = INFER_ROWS_MAX;
         for (ready, inferred) in &mut parts {
             if !inferred.is_whole && inferred.rows_seen < lacking {
-                *inferred =
-                    self.infer(ready, lacking).map_err(|error| DatasetError::Table(error.in_part(&ready.part.name)))?;
+                let failure = |error: TableError| DatasetError::Table(error.in_part(&ready.part.name));
+                *inferred = Arc::new(self.infer(ready, lacking).map_err(failure)?);
             }
             lacking = lacking.saturating_sub(inferred.rows_seen);
         }
@@ -312,6 +320,17 @@ impl PartReader<'_> {
     }
 }
 
+/// Returns the `latest` schema of a columnar file instead of `own` if they are equal, so that a dataset keeps one copy.
+fn shared_schema(mut own: Inferred, latest: &Mutex<Option<Arc<Inferred>>>) -> Arc<Inferred> {
+    if !own.schema.format.is_columnar() {
+        return Arc::new(own);
+    }
+    // To unite schemas, it only matters whether a file has rows.
+    own.rows_seen = own.rows_seen.min(1);
+    let known = latest.lock().clone();
+    known.filter(|known| **known == own).unwrap_or_else(|| Arc::clone(latest.lock().insert(Arc::new(own))))
+}
+
 /// Returns whether the file's path has a partition directory with this key, in any letter case.
 fn is_below(file: &FoundFile, key: &str) -> bool {
     file.is_below(key) || file.partitions().iter().any(|(own, _)| same_name(own, key))
@@ -319,7 +338,7 @@ fn is_below(file: &FoundFile, key: &str) -> bool {
 
 /// For a text file of a dataset, restores the column types that the manifest records and inference cannot recover:
 /// decimals, and strings that look like other types.
-fn restore_types(name: &str, part: &mut Inferred, written: &WrittenTypes) {
+fn restore_types(name: &str, part: &mut Arc<Inferred>, written: &WrittenTypes) {
     if part.schema.format.is_columnar() {
         return;
     }
@@ -328,7 +347,7 @@ fn restore_types(name: &str, part: &mut Inferred, written: &WrittenTypes) {
             written.get(name, &part.schema.columns[index].name)
             && !part.empty.contains(&index)
         {
-            declare_type(part, index, ty);
+            declare_type(Arc::make_mut(part), index, ty);
         }
     }
 }
@@ -340,18 +359,18 @@ fn folded_names(part: &Inferred) -> BTreeSet<String> {
 /// Drops non-table files such as `README.txt` from `parts`, and returns a warning about them. A file is dropped if it
 /// was found by listing a directory, lacks a table extension, and shares no column with the files that have a table
 /// extension.
-fn drop_other_texts(parts: &mut Vec<(ReadyPart, Inferred)>, named: &[PathBuf]) -> Option<TableWarning> {
-    let is_table = |(ready, inferred): &(ReadyPart, Inferred)| {
-        let name = ready.part.name.rsplit('/').next().unwrap_or_default().to_lowercase();
+fn drop_other_texts(parts: &mut Vec<InferredPart>, named: &[PathBuf]) -> Option<TableWarning> {
+    let is_table = |(ready, inferred): &InferredPart| {
+        let name = || ready.part.name.rsplit('/').next().unwrap_or_default().to_lowercase();
         let is_known = |extension| format_of_extension(extension).is_some() || ["xlsx", "ods"].contains(&extension);
-        inferred.schema.format != TableFormat::Csv || name.split('.').skip(1).any(is_known)
+        inferred.schema.format != TableFormat::Csv || name().split('.').skip(1).any(is_known)
     };
     if parts.iter().all(is_table) {
         return None;
     }
     let columns: BTreeSet<_> =
         parts.iter().filter(|part| is_table(part)).flat_map(|part| folded_names(&part.1)).collect();
-    let is_other = |part: &mut (ReadyPart, Inferred)| {
+    let is_other = |part: &mut InferredPart| {
         let is_listed = !named.iter().any(|path| path == Path::new(&part.0.part.name));
         !columns.is_empty() && !is_table(part) && is_listed && folded_names(&part.1).is_disjoint(&columns)
     };

@@ -36,7 +36,7 @@ use crate::storage::SharedStorage;
 use crate::temporary::is_memory_file;
 use parking_lot::Mutex;
 use part::{PartReader, ReadyPart};
-use quipu_calc::table::dataset::{DatasetIndex, RowCounts, given_type};
+use quipu_calc::table::dataset::{DatasetIndex, given_type};
 use quipu_calc::table::{self, ColumnRole, NOTES_MAX, TableWarning};
 use quipu_node::config::Config;
 use quipu_spec::dataset::{Dataset, PartLocation, TablePart};
@@ -107,8 +107,6 @@ pub struct OpenDataset {
     storage: SharedStorage,
     /// Keeps the temporary copies alive.
     copies: Vec<TempPath>,
-    /// Keeps the row counts of local Parquet files available to an embedded master.
-    _row_counts: Option<Arc<RowCounts>>,
     unfinished: Mutex<Option<UnfinishedCopy>>,
 }
 
@@ -197,7 +195,6 @@ impl OpenDataset {
         let is_spreadsheet = ready.iter().all(|ready| ready.sheet.is_some());
         let parts = ready.iter().map(|ready| ready.part.clone()).collect();
         let copies = ready.iter_mut().filter_map(|ready| ready.copy.take()).collect();
-        let counted: Option<Vec<_>> = ready.iter_mut().map(|ready| ready.counted.take()).collect();
         let growing = ready.pop().filter(|ready| ready.background.is_some());
         let unfinished = Mutex::new(growing.map(|ready| UnfinishedCopy { ready, options: options.clone(), known }));
         Ok(Self {
@@ -216,7 +213,6 @@ impl OpenDataset {
             versions,
             storage,
             copies,
-            _row_counts: counted.map(RowCounts::publish),
             unfinished,
         })
     }

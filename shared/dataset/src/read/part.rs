@@ -13,13 +13,13 @@ use crate::storage::SharedStorage;
 use crate::temporary::is_memory_file;
 use parking_lot::Mutex;
 use quipu_calc::table::columnar::{Source, is_arrow_stream};
-use quipu_calc::table::dataset::{FileRows, PartBytes, PartOpener};
+use quipu_calc::table::dataset::{PartBytes, PartOpener};
 use quipu_calc::table::{
     INFER_ROWS_MAX, InferOptions, InferRules, Inferred, TableError, TableWarning, infer_columnar, infer_with,
     quote_warning, read_sample, totals_warning,
 };
 use quipu_node::objects::ObjectError;
-use quipu_spec::dataset::{PartLocation, TablePart};
+use quipu_spec::dataset::{CountedRows, PartLocation, TablePart};
 use quipu_spec::job::TableFormat;
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -85,16 +85,13 @@ pub(super) struct ReadyPart {
     pub(super) background: Option<BackgroundCopy>,
     /// A local Parquet file, which stays open from the detection of its format until [`Self::close`].
     opened: Option<PartBytes>,
-    /// The row count of such a file, once it is closed.
-    pub(super) counted: Option<FileRows>,
 }
 
 impl ReadyPart {
-    /// Closes the file after its schema has been `inferred`.
+    /// Closes the file after its schema has been `inferred`, and records its row count.
     pub(super) fn close(&mut self, inferred: &Inferred) {
-        if let (Some(PartBytes::File(file)), PartLocation::Shared { path, .. }) = (self.opened.take(), &self.part.place)
-        {
-            self.counted = Some(FileRows { path: path.clone(), version: file.version(), rows: inferred.rows_seen });
+        if let Some(PartBytes::File(file)) = self.opened.take() {
+            self.part.counted = Some(CountedRows { version: file.version(), rows: inferred.rows_seen });
         }
     }
 }
@@ -260,15 +257,17 @@ impl<'a> PartReader<'a> {
                 copy: None,
                 background: None,
                 opened: None,
-                counted: None,
             })
         };
         if let Some((location, _)) = location
             && !is_workbook
             && let Some(arrangement) = self.options.dialect.in_place(&head, &facts).map_err(data)?
         {
-            let ready =
-                ready(TablePart { name, place: location, values, rewritten: false }, &head, arrangement.delimiter())?;
+            let ready = ready(
+                TablePart { name, place: location, values, rewritten: false, counted: None },
+                &head,
+                arrangement.delimiter(),
+            )?;
             drop(rest);
             let kept =
                 if ready.options.format == TableFormat::Parquet { local.and_then(Arc::into_inner) } else { None };
@@ -301,7 +300,8 @@ impl<'a> PartReader<'a> {
             write(&mut out).map(|()| None).map_err(data)?
         };
         let head = File::open(&copy).and_then(head_of).map_err(read)?;
-        let part = TablePart { name, place: location, values, rewritten: is_workbook || !made.keeps_lines };
+        let part =
+            TablePart { name, place: location, values, rewritten: is_workbook || !made.keeps_lines, counted: None };
         let ready = ready(part, &head, made.delimiter)?;
         // Wait for the whole copy of a columnar file, because its metadata is in a footer at the end.
         if ready.options.format.is_columnar() {

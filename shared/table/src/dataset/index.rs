@@ -3,9 +3,7 @@
 use super::range_index::BlockStart;
 use super::records::CsvLayout;
 use super::slices::{PartSlice, TextSpan, contents};
-use super::{
-    FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, PartSlices, RowCounts, in_parallel,
-};
+use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, PartSlices, in_parallel};
 use crate::{RecordIndexer, TableError};
 use parking_lot::{Mutex, RwLock};
 use quipu_columnar::{ColumnarFile, Packing, Source};
@@ -192,12 +190,13 @@ impl DatasetIndex {
             return None;
         }
         let mut end = 0;
-        let part = |rows| {
-            let first = end;
-            end = end_row(first, rows)?;
+        let part = |part: &TablePart| {
+            let PartLocation::Shared { version, .. } = part.place else { return None };
+            let (first, counted) = (end, part.counted.filter(|counted| Some(counted.version) == version)?);
+            end = end_row(first, counted.rows)?;
             Some(JoinedPart { rows: first..end, bytes: 0, layout: None, is_complete: true })
         };
-        RowCounts::find(&self.parts)?.into_iter().map(part).collect()
+        self.parts.iter().map(part).collect()
     }
 
     /// Returns the dataset's parts, its schema, and the [`PartOpener`] that opens the parts.
@@ -333,14 +332,10 @@ impl DatasetIndex {
                 progress(indexer.records().saturating_sub(1));
             }
         }
-        match indexer.open_quote() {
-            // Reject an unclosed quote at the end of a file, because the quoted field would continue into the next
-            // file.
-            Some(line) if self.parts.len() > 1 && !self.is_stopped() => {
-                Err(TableError::Parts(format!("a quote of the row at line {line} is never closed")))
-            }
-            _ => Ok(indexer.records()),
+        if !self.is_stopped() {
+            indexer.check_end_of_part(self.parts.len())?;
         }
+        Ok(indexer.records())
     }
 
     fn note_layout(&self, number: usize, head: &[u8]) -> Result<(), TableError> {
@@ -423,5 +418,57 @@ impl DatasetIndex {
     /// As [`Self::read_input`].
     pub fn slices(&self, rows: &Range<u64>) -> Result<PartSlices, TableError> {
         PartSlices::parse(&self.read_input(rows, 0, usize::MAX)?.into(), Arc::clone(&self.opener))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_spec::dataset::CountedRows;
+    use quipu_spec::job::FileVersion;
+
+    #[derive(Debug)]
+    struct NoFiles;
+
+    impl PartOpener for NoFiles {
+        fn open(&self, _: &TablePart, _: Option<&str>) -> Result<PartBytes, TableError> {
+            Err(TableError::Changed)
+        }
+    }
+
+    /// Returns a file that was counted at time 1.
+    fn part(modified: i64, rows: u64) -> TablePart {
+        let version = |modified| FileVersion::from_stat(100, modified, 0);
+        let place = PartLocation::Shared { path: "a".into(), version: Some(version(modified)) };
+        let counted = Some(CountedRows { version: version(1), rows });
+        TablePart { name: "a".into(), place, values: Vec::new(), rewritten: false, counted }
+    }
+
+    /// Returns the rows of an index of `parts`, or `None` if it has to open one.
+    fn indexed_rows(parts: &[TablePart]) -> Option<u64> {
+        let schema = TableSchema { format: TableFormat::Parquet, delimiter: b',', columns: Vec::new(), arrow: None };
+        let index = DatasetIndex::new(parts.to_vec(), schema, Arc::new(NoFiles));
+        index.build(|_, _| {}).ok().map(|()| index.rows_known())
+    }
+
+    #[test]
+    fn index_of_counted_parts_opens_no_file() {
+        assert_eq!(indexed_rows(&[part(1, 5), part(1, 0), part(1, 7)]), Some(12));
+    }
+
+    #[test]
+    fn index_ignores_counts_of_other_versions() {
+        assert_eq!(indexed_rows(&[part(1, 5), part(2, 5)]), None);
+    }
+
+    #[test]
+    fn counts_do_not_leave_the_process() {
+        let sent = serde_json::from_value(serde_json::to_value(part(1, 5)).unwrap()).unwrap();
+        assert_eq!(indexed_rows(&[part(1, 5), sent]), None);
+    }
+
+    #[test]
+    fn index_ignores_counts_that_overflow() {
+        assert_eq!(indexed_rows(&[part(1, u64::MAX / 2), part(1, 1)]), None);
     }
 }

@@ -3,28 +3,33 @@
 //! Rows are numbered across all parts, so a block may span several files, and results equal those of one file with the
 //! same rows. The submitter merges the parts' schemas ([`unite`]). The master locates the rows of each part
 //! ([`DatasetIndex`]) and sends a worker the [`PartSlices`] of a shard. The worker reads the slices and converts them
-//! to the dataset's columns.
+//! to the dataset's columns. Within one process, a [`TextScan`] does both for local text files, in one pass.
 
 mod columnar_parts;
 mod index;
 pub mod range_index;
 mod records;
-mod row_counts;
+mod scan_buffers;
+mod scan_cursor;
+mod scanned_blocks;
 mod schema;
 mod slices;
 mod summary;
 mod text;
+mod text_scan;
 mod union;
 
 pub use index::{DatasetIndex, JoinedPart};
 pub use quipu_columnar::may_append;
 pub use quipu_table_base::names::given_type;
 pub use records::{CsvLayout, respell_keys, respelled_keys};
-pub use row_counts::{FileRows, RowCounts};
+pub use scan_cursor::ScannedTable;
+pub use scanned_blocks::{BlockOrder, ScannedBlocks, ScannedInput};
 pub use schema::{PathColumn, check_dataset};
 pub use slices::{PartSlices, RowLocation};
 pub use summary::{ColumnSummary, TableSummary};
 pub use text::SliceRecords;
+pub use text_scan::{ScanProgress, TextScan};
 pub use union::{UnionOptions, common_text_type, declare_type, unite};
 
 pub use columnar_parts::OpenParts;

@@ -154,7 +154,7 @@ fn names_of(part: &Inferred) -> impl Iterator<Item = &str> {
 /// Groups consecutive parts that have the same inferred schema.
 fn alike<'a, 'p>(parts: &'a [NamedPart<'p>]) -> impl Iterator<Item = &'a [NamedPart<'p>]> {
     parts.chunk_by(|(_, one), (_, two)| {
-        (&one.schema, &one.empty, &one.moments) == (&two.schema, &two.empty, &two.moments)
+        std::ptr::eq(*one, *two) || (&one.schema, &one.empty, &one.moments) == (&two.schema, &two.empty, &two.moments)
     })
 }
 

@@ -163,6 +163,7 @@ impl DispatcherState {
                     }
                 }
                 let failed_row = selecting::stop_row(&self.ctx, &lease, counts.errors.first().map(|error| error.row));
+                let failed_row = if self.follow_tickets(lease.job, failed_row.is_some()) { None } else { failed_row };
                 let is_compared = self.core.verifies(lease.job);
                 let digest = if is_compared { stored.digest(&counts) } else { ResultDigest::default() };
                 let rows_left = counts.rows_left;

@@ -1,6 +1,6 @@
 //! Ends jobs: stops their attempts, records the end in the store, and only then publishes it.
 
-use super::DispatcherState;
+use super::{DispatcherState, scans};
 use crate::dispatcher::DispatcherMessage;
 use crate::dispatcher::job_end::{JobEnd, cancelled, deadline_passed};
 use crate::dispatcher::phase::{JobPhase, PendingEnd};
@@ -70,6 +70,10 @@ impl DispatcherState {
             self.flush_records();
             return self.phases.await_records(job, outcome);
         }
+        let outcome = match scans::outcome_of(&entry, outcome) {
+            Ok(outcome) => outcome,
+            Err(error) => return self.propose_end(&entry, JobEnd::without_result(error)),
+        };
         self.show_progress(job);
         if matches!(outcome, JobOutcome::Succeeded) {
             self.measure_end(job);
@@ -166,8 +170,8 @@ impl DispatcherState {
 
     /// Stops the attempts of a job, here and on the workers. Its cost does not depend on the number of other jobs.
     fn release(&mut self, job: JobId) {
-        if let Some(index) = self.ctx.job(job).and_then(|entry| entry.index.clone()) {
-            index.stop();
+        if let Some(entry) = self.ctx.job(job) {
+            entry.stop_reading();
         }
         self.merging.state.forget(job);
         self.stop_attempts(job);

@@ -93,7 +93,14 @@ impl DispatcherState {
         }
     }
 
-    fn record(&mut self, lease: Lease, rows: RowRange, mut output: CompletedOutput) {
+    fn record(&mut self, lease: Lease, mut rows: RowRange, mut output: CompletedOutput) {
+        if self.ctx.job(lease.job).is_some_and(|entry| entry.leases_tickets()) {
+            // Record only the tickets that have rows, so that the recorded ranges add up to the table's rows.
+            rows.rows = output.counts.rows;
+            if rows.rows == 0 {
+                return self.attempt_ended(&lease, AttemptOutcome::Completed, None);
+            }
+        }
         let mut merged = Ok(());
         if let OutputRecord::Partial(bytes) = &output.stored.record
             && let Some(entry) = self.ctx.job(lease.job)
@@ -129,6 +136,10 @@ impl DispatcherState {
             return;
         }
         self.note_lease(lease);
+        if let (Some(scan), None) = (&entry.scan, Stage::from_id(lease.job)) {
+            scan.note_lease(range, entry.recorded().pass());
+            self.read_ahead(&entry);
+        }
         if let Err(error) = self.leasing().lease(&entry, worker, lease, range, speculative) {
             return self.fail_job(entry.id, error);
         }

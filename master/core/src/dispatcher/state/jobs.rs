@@ -135,6 +135,8 @@ impl DispatcherState {
         // A job with verification trusts no single worker, so it must not depend on an index that one worker builds.
         let by_workers = !self.ctx.args.shared_files && verified_permille == 0 && entry.recheck.is_none();
         serving::index_rows(&self.ctx, entry, by_workers);
+        self.read_ahead(entry);
+        self.follow_scan(entry.id);
         // A job over its quota fails later, when the size of its output is known.
         reservation.ok()
     }
@@ -179,7 +181,11 @@ impl DispatcherState {
         if let Some(lines) = self.explain_abort(job) {
             return lines;
         }
-        let own = if self.is_waiting(job, Stage::Rows) { Vec::new() } else { self.core.explain(job) };
+        let mut own = if self.is_waiting(job, Stage::Rows) { Vec::new() } else { self.core.explain(job) };
+        // The scheduler's first line would count tickets.
+        if let (Some(line), Some(entry)) = (own.first_mut(), self.ctx.job(job).filter(|entry| entry.leases_tickets())) {
+            *line = format!("{} rows are done; the table is still being read", entry.view().rows_done);
+        }
         self.explain_hold(job)
             .into_iter()
             .chain(self.storage.checks.explain(job))

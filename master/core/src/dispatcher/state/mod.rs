@@ -10,6 +10,7 @@ mod holding;
 mod jobs;
 mod outputs;
 mod reductions;
+mod scans;
 mod stages;
 mod storage;
 mod views;

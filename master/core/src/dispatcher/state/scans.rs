@@ -1,0 +1,74 @@
+//! Connects the scan of a job's table ([`JobScan`](crate::jobs::scan::JobScan)) with the scheduler.
+
+use super::DispatcherState;
+use crate::dispatcher::DispatcherMessage;
+use crate::jobs::entry::JobEntry;
+use crate::jobs::scan::TICKET_ROWS;
+use quipu_api::service::{Code, ServiceError};
+use quipu_calc::table::dataset::BlockOrder;
+use quipu_master_input::table_index::{IndexProgress, table_code};
+use quipu_net::tasks;
+use quipu_scheduler::{JobOutcome, SchedulerEvent};
+use quipu_spec::ids::JobId;
+use std::sync::Arc;
+
+/// Corrects the scheduler's outcome of a job with tickets, whose failed rows and row count the scheduler does not know.
+pub(super) fn outcome_of(entry: &JobEntry, outcome: JobOutcome) -> Result<JobOutcome, ServiceError> {
+    if outcome != JobOutcome::Succeeded || !entry.leases_tickets() {
+        return Ok(outcome);
+    }
+    let rows_total = entry.rows_total();
+    let progress = &entry.recorded().progress;
+    match progress.errors.first() {
+        Some(error) if entry.admitted.plan.fail_fast => Ok(JobOutcome::FailedRow { row: error.row }),
+        _ if rows_total == Some(progress.rows()) => Ok(outcome),
+        _ => Err(ServiceError::new(Code::NoInput, "the job's shards ended before its table did")),
+    }
+}
+
+impl DispatcherState {
+    /// Reads on in a job's table in the background, if its next leases need that.
+    pub(super) fn read_ahead(&self, entry: &Arc<JobEntry>) {
+        let epoch = self.ctx.epoch;
+        if let Some(scan) = entry.scan.clone()
+            && scan.begin_reading(&entry.admitted.plan, epoch)
+        {
+            let (entry, dispatcher) = (Arc::clone(entry), self.ctx.myself.clone());
+            tasks::spawn_blocking(move || {
+                let report = || drop(dispatcher.cast(DispatcherMessage::Scanned(entry.id)));
+                scan.read_ahead(&entry.admitted.plan, epoch, &report);
+            });
+        }
+    }
+
+    /// Tells the scheduler which rows or tickets it may lease, or fails the job if its table can't be read.
+    pub(crate) fn follow_scan(&mut self, job: JobId) {
+        let Some(entry) = self.ctx.job(job) else { return };
+        let (Some(scan), Some(order)) = (&entry.scan, entry.block_order()) else { return };
+        let progress = scan.text.progress();
+        if let Some(error) = &progress.error {
+            return self.fail_job(job, ServiceError::new(table_code(error), error.to_string()));
+        }
+        entry.update(|view| view.rows_total = scan.rows_total());
+        match order {
+            BlockOrder::Fixed => {
+                let found = IndexProgress { rows: progress.rows, last: progress.is_complete };
+                self.rows_indexed(job, Ok(found));
+            }
+            BlockOrder::Interleaved if progress.is_exhausted() => self.step(SchedulerEvent::RowsEnded { job }),
+            BlockOrder::Interleaved => self.step(SchedulerEvent::RowsKnown { job, rows: TICKET_ROWS, last: false }),
+        }
+    }
+
+    /// Follows the scan when a shard of tickets ends, and returns whether the job has such shards.
+    ///
+    /// A failed row stops the scan, but no shard: any of them may have an earlier block, with an earlier failure.
+    pub(super) fn follow_tickets(&mut self, job: JobId, has_failed_row: bool) -> bool {
+        let Some(entry) = self.ctx.job(job).filter(|entry| entry.leases_tickets()) else { return false };
+        if has_failed_row && entry.admitted.plan.fail_fast {
+            entry.stop_reading();
+        }
+        self.follow_scan(job);
+        true
+    }
+}
