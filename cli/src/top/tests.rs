@@ -43,6 +43,7 @@ fn job(id: u64, name: &str, state: JobState, done: u64, total: Option<u64>) -> J
         submitted_at_ms: 1_700_000_000_000,
         elapsed_ms: 12_345,
         rows_total: total,
+        rows_estimate: None,
         rows_done: done,
         rows_failed: 0,
         row_errors: Vec::new(),

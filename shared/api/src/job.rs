@@ -128,8 +128,11 @@ pub struct JobView {
     pub submitted_at_ms: u64,
     /// Time from the job's acceptance to its end, or to now.
     pub elapsed_ms: u64,
-    /// The total number of rows, once known. While an embedded job reads a text table, this is an estimate.
+    /// The total number of rows, once known.
     pub rows_total: Option<u64>,
+    /// The expected total, while an embedded job is still reading its text table.
+    #[serde(skip)]
+    pub rows_estimate: Option<u64>,
     /// Rows done.
     pub rows_done: u64,
     /// Rows that failed.
@@ -190,7 +193,7 @@ impl JobView {
     pub fn completion(&self) -> Option<(u64, u64)> {
         match &self.progress {
             Some(progress) => Some((progress.permille.into(), 1000)),
-            None => self.rows_total.map(|total| (self.rows_done, total)),
+            None => self.rows_total.or(self.rows_estimate).map(|total| (self.rows_done, total.max(self.rows_done))),
         }
     }
 
@@ -214,6 +217,7 @@ impl JobView {
             submitted_at_ms,
             elapsed_ms: 0,
             rows_total: None,
+            rows_estimate: None,
             rows_done: 0,
             rows_failed: 0,
             row_errors: Vec::new(),

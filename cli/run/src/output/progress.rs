@@ -155,6 +155,8 @@ fn line(job: &JobView) -> String {
     let mut text = format!("progress: {}", job.rows_done);
     if let Some(total) = job.rows_total {
         let _ = write!(text, " of {total}");
+    } else if let Some((_, total)) = job.completion() {
+        let _ = write!(text, " of about {total}");
     }
     text.push_str(" rows");
     if job.elapsed_ms > 0 {
@@ -166,6 +168,13 @@ fn line(job: &JobView) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn estimated_total_is_marked_and_never_below_the_rows_done() {
+        let job = JobView { rows_total: None, elapsed_ms: 0, ..crate::harness::view(quipu_spec::ids::JobId(1)) };
+        let lines = [40, 9].map(|rows| line(&JobView { rows_estimate: Some(rows), ..job.clone() }));
+        assert_eq!(lines, ["progress: 10 of about 40 rows", "progress: 10 of about 10 rows"]);
+    }
 
     #[test]
     fn rates_use_si_prefixes() {

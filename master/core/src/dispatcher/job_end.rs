@@ -91,11 +91,11 @@ impl JobEnd {
             JobOutcome::FailedRow { row } => Self::from_failed_row(entry, row),
             JobOutcome::Poisoned { shard, first_row, rows, attempts } => {
                 let last_row = first_row + rows - 1;
+                let range =
+                    if entry.leases_tickets() { String::new() } else { format!(" (rows {first_row} to {last_row})") };
                 let reason = last_failure
                     .unwrap_or("its workers were lost; if a row is the cause, find it with a smaller input");
-                let message = format!(
-                    "shard {shard} (rows {first_row} to {last_row}) of job {job} failed {attempts} times: {reason}"
-                );
+                let message = format!("shard {shard}{range} of job {job} failed {attempts} times: {reason}");
                 Self::without_result(ServiceError::new(Code::PoisonShard, message))
             }
         }

@@ -147,7 +147,7 @@ impl JobEntry {
         }
         if let Some(scan) = &self.scan {
             scan.text.stop();
-            self.update(|view| view.rows_total = scan.rows_total());
+            self.update(|view| scan.show_rows(view));
         }
     }
 

@@ -6,6 +6,7 @@
 use super::admission::{Admission, AdmittedJob};
 use super::sizing::SHARD_BYTES_TARGET;
 use parking_lot::Mutex;
+use quipu_api::service::JobView;
 use quipu_calc::table::dataset::{BlockOrder, PartBytes, PartOpener, ScanProgress, ScannedTable, TextScan};
 use quipu_master_input::dataset::AdmittedParts;
 use quipu_scheduler::{CutShard, Done, JobPlan, RowRange};
@@ -87,13 +88,12 @@ impl JobScan {
         if pass == 0 { self.leases.lock().order } else { Some(BlockOrder::Fixed) }
     }
 
-    /// Returns the number of rows in the table, which is extrapolated while the scan runs.
-    pub(crate) fn rows_total(&self) -> Option<u64> {
-        let ScanProgress { rows, bytes, is_complete, is_stopped, .. } = self.text.progress();
-        if is_complete {
-            return Some(rows);
-        }
-        (rows > 0 && !is_stopped).then(|| rows.max((rows as f64 / bytes as f64 * self.table_bytes as f64) as u64))
+    /// Sets the view's total of rows if the scan has ended, and otherwise extrapolates it.
+    pub(crate) fn show_rows(&self, view: &mut JobView) {
+        let progress @ ScanProgress { rows, bytes, is_complete, .. } = self.text.progress();
+        let estimate = || (rows as f64 / bytes as f64 * self.table_bytes as f64) as u64;
+        view.rows_total = is_complete.then_some(rows);
+        view.rows_estimate = (rows > 0 && progress.is_open()).then(estimate);
     }
 
     pub(crate) fn note_lease(&self, RowRange { first_row, rows }: RowRange, pass: u8) {

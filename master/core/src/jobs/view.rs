@@ -21,6 +21,7 @@ pub(crate) fn view_of(id: JobId, record: &JobRecord) -> JobView {
         submitted_at_ms: facts.submitted_at_ms,
         elapsed_ms: until_ms.saturating_sub(facts.submitted_at_ms),
         rows_total: record.rows_total,
+        rows_estimate: None,
         rows_done: record.rows_done,
         rows_failed: record.rows_failed,
         row_errors: record.row_errors.clone(),

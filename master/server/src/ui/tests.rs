@@ -22,6 +22,7 @@ fn job(name: &str) -> JobView {
         submitted_at_ms: 1_700_000_000_000,
         elapsed_ms: 5_000,
         rows_total: Some(1_000),
+        rows_estimate: None,
         rows_done: 250,
         rows_failed: 1,
         row_errors: Vec::new(),

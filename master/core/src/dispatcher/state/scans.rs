@@ -49,7 +49,7 @@ impl DispatcherState {
         if let Some(error) = &progress.error {
             return self.fail_job(job, ServiceError::new(table_code(error), error.to_string()));
         }
-        entry.update(|view| view.rows_total = scan.rows_total());
+        entry.update(|view| scan.show_rows(view));
         match order {
             BlockOrder::Fixed => {
                 let found = IndexProgress { rows: progress.rows, last: progress.is_complete };
