@@ -93,6 +93,13 @@ def several_files(trial: Trial, job: Job) -> None:
     require_same_rows(job, trial.rows(job), trial.rows(job.given("several files", "")))
 
 
+def long_text(trial: Trial, job: Job) -> None:
+    """A text table whose blocks go to several slots gives the rows that it gives as Parquet."""
+    is_scanned = job.command == "map" and job.input in ("csv", "ndjson") and "--cluster" not in job
+    if is_scanned and job.random("long text").random() < (0.25 if has_rows(job) else 0.65):
+        formats(trial, job.given("least rows", "13000").given("--slots", "3"))
+
+
 def inputs(trial: Trial, job: Job) -> None:
     """The output has the table's cells; an unreadable one is null, and --null-as fills nulls."""
     if not (has_table(job) and has_rows(job)):
@@ -282,5 +289,5 @@ def strict(trial: Trial, job: Job) -> None:
 Property = Callable[[Trial, Job], None]
 PROPERTIES: list[Property] = [
     formats, inputs, sort, limit, where, unique, having, over, edits, another_column, distinct, slots, dropped_rows,
-    failed_rows, several_files,
+    failed_rows, several_files, long_text,
 ]  # fmt: skip
