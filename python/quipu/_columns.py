@@ -25,6 +25,12 @@ def to_arrow(name: str, column: Any) -> pa.ChunkedArray:
     return array if isinstance(array, pa.ChunkedArray) else pa.chunked_array([array])
 
 
+def without_empty_chunks(column: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Drops empty slices. pyarrow imports them with their offset but without buffers, and then cannot take rows."""
+    chunks = [chunk for chunk in column.chunks if len(chunk)]
+    return pa.chunked_array(chunks) if 0 < len(chunks) < column.num_chunks else column
+
+
 def _converted(column: Any) -> pa.Array | pa.ChunkedArray:
     is_pandas = is_instance(column, "pandas", "Series", "Index")
     if is_pandas and not isinstance(column.dtype, np.dtype):
@@ -52,7 +58,7 @@ def _converted(column: Any) -> pa.Array | pa.ChunkedArray:
     if is_instance(column, "pandas", "DataFrame") or is_instance(column, "polars", "DataFrame"):
         raise TypeError("it is a table; use quipu.map")
     if hasattr(column, "__arrow_c_stream__"):
-        return pa.chunked_array(column)
+        return without_empty_chunks(pa.chunked_array(column))
     if hasattr(column, "__arrow_c_array__") or is_instance(column, "pandas.api.extensions", "ExtensionArray"):
         return pa.array(column)
     if callable(column):

@@ -293,14 +293,14 @@ def _wait(
     running: RunningCommand, progress: "_Progress", timeout: float | None, titles: Mapping[str, str], is_attempt: bool
 ) -> tuple[Any, ...]:
     begun = time.monotonic()
-    notes = []
+    notes: list[str] = []
 
     def report() -> None:
-        for message in running.take_messages():
+        messages = running.take_messages()
+        notes.extend(message for message in messages if not message.startswith("warning: "))
+        for message in messages:
             if message.startswith("warning: "):
                 warn(_titled(message.removeprefix("warning: "), titles))
-            else:
-                notes.append(message)
 
     try:
         while (output := running.wait(_POLL_MS)) is None:
@@ -316,9 +316,13 @@ def _wait(
         running.interrupt()
         with suppress(Error):
             running.wait(_CLEANUP_MS)
-        # The errors of a workbook come as notes.
-        if isinstance(error, Error) and not str(error):
-            error.args = ("\n".join(notes + running.take_messages()),)
+        if isinstance(error, Error):
+            # The job's error matters more than a warning that a filter turns into an exception.
+            with suppress(Warning):
+                report()
+            # The errors of a workbook come as notes.
+            if not str(error):
+                error.args = ("\n".join(notes),)
         raise
     finally:
         progress.clear()

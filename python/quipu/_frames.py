@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 
 from ._blocks import column_array, frame_of_arrays, insert, label_list, labels_of, like, range_index, text_dtype
-from ._columns import Backend, aligned_series, backend_of, to_arrow
+from ._columns import Backend, aligned_series, backend_of, to_arrow, without_empty_chunks
 from ._errors import InputError
 from ._native import ArrowStream, KeptRows
 from ._results import Table, into_pandas, polars_frame
@@ -307,6 +307,8 @@ def frame_of(table: Any) -> Frame:
         data = pa.table(table)
     except (pa.ArrowException, OSError) as error:
         raise InputError(f"the table cannot be read: {error}", "unreadable_table") from None
+    if data.num_columns and not all(map(len, data.column(0).chunks)):
+        data = pa.table(list(map(without_empty_chunks, data.columns)), schema=data.schema)
     return Frame(data, data.column_names, _wrapper(table))
 
 

@@ -300,3 +300,17 @@ except KeyboardInterrupt: print(quipu.map({"x": [1, 2]}, reduce="s=sum(x)"))"""
         child.send_signal(signal.SIGINT)
         assert child.communicate(timeout=60)[0] == b"{'s': 3}\n"
     assert b" rows" in shown
+
+
+@pytest.mark.parametrize("form", [lambda table: table, pa.Table.to_reader, lambda table: {"a": table["a"]}])
+def test_empty_slice_among_arrow_chunks_is_ignored(form):
+    rows = pa.table({"a": [0, 1, 2, 3]}).slice(1)
+    table = pa.concat_tables([rows.slice(0, 0), rows])
+    assert pa.table(quipu.map(form(table), where="a != 2")).to_pydict() == {"a": [1, 3]}
+    assert pa.table(quipu.map(form(table), sort="a:desc")).to_pydict() == {"a": [3, 2, 1]}
+    assert len(pa.table(quipu.map(form(rows.slice(0, 0)), where="a != 2", sort="a"))) == 0
+
+
+def test_failing_job_gives_its_warnings():
+    with pytest.warns(Warning, match="divides two ints"), pytest.raises(quipu.Error, match="row 2"):
+        quipu.map(pd.DataFrame({"a": [1, 2], "z": [1, 0]}), set={"r": "a / z"})
