@@ -68,6 +68,22 @@ fn reduction_reports_the_first_failed_row_of_all_shards() {
 }
 
 #[test]
+fn unreadable_file_fails_a_job_only_after_the_earlier_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("1.csv"), table(0..20_000)).unwrap();
+    fs::write(dir.path().join("2.csv"), table(20_000..30_000) + "1,1,\"open").unwrap();
+    let run = |line: String| run_in(dir.path(), &Vec::from_iter(line.split(' ')));
+    for output in ["--reduce sum", "-o out.parquet", "-o out/ --direct"] {
+        let failed_row = run(format!("map 1%(id-19999) ?.csv --slots 7 {output}")).fails(1);
+        assert!(failed_row.contains("1.csv:40000"), "{output}: {failed_row}");
+        let unreadable = run(format!("map id+1 ?.csv --slots 7 {output}")).fails(65);
+        assert!(unreadable.contains("never closed"), "{output}: {unreadable}");
+    }
+    assert!(!dir.path().join("out.parquet").exists() && !dir.path().join("out/_quipu/manifest.json").exists());
+    assert_eq!(run("map ?.csv --limit 19000 -o first.csv".into()).code, Some(0));
+}
+
+#[test]
 fn file_that_is_replaced_during_a_job_fails_it() {
     let dir = tempfile::tempdir().unwrap();
     let (path, other) = (dir.path().join("all.csv"), dir.path().join("other.csv"));

@@ -86,7 +86,7 @@ impl ProgressDisplay {
                 let (done, total, stage) = reported(job);
                 let stage = stage.unwrap_or_default();
                 if bar.is_hidden() || total != bar.length() || stage != bar.message() {
-                    bar.set_style(style(total.is_some(), job.progress.is_some()));
+                    bar.set_style(style(job));
                     bar.set_message(stage);
                     total.map_or_else(|| bar.unset_length(), |total| bar.set_length(total));
                 }
@@ -114,11 +114,13 @@ impl ProgressDisplay {
     }
 }
 
-fn style(total_known: bool, has_stages: bool) -> ProgressStyle {
-    let template = if has_stages {
+fn style(job: &JobView) -> ProgressStyle {
+    let template = if job.progress.is_some() {
         "{percent:>3} % [{bar:30}] {msg}  {elapsed}"
-    } else if total_known {
+    } else if job.rows_total.is_some() {
         "{percent:>3} % [{bar:30}] {rows} of {total} rows  {rate} rows/s  {eta} left"
+    } else if job.rows_estimate.is_some() {
+        "{percent:>3} % [{bar:30}] {rows} of about {total} rows  {rate} rows/s  {eta} left"
     } else {
         "{spinner} {rows} rows  {rate} rows/s  {elapsed}"
     };
@@ -205,8 +207,8 @@ mod tests {
 
     #[test]
     fn progress_bar_templates_are_valid() {
-        for known in [true, false] {
-            let _ = style(known, false);
+        for (rows_total, rows_estimate) in [(Some(10), None), (None, Some(10)), (None, None)] {
+            let _ = style(&JobView { rows_total, rows_estimate, ..crate::harness::view(quipu_spec::ids::JobId(1)) });
         }
         assert!(ProgressStyle::with_template("{percent:>3} % [{bar:30}] {rows}").is_ok());
     }

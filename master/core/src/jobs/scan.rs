@@ -145,7 +145,7 @@ impl JobScan {
     /// Reads the rows of the next leases, and calls `report` after each step. Blocks on the disk.
     pub(crate) fn read_ahead(&self, plan: &JobPlan, epoch: Epoch, report: &dyn Fn()) {
         self.text.read_until(&|progress| progress.bytes >= HEAD_BYTES);
-        let is_interleaved = self.reduces && !self.text.progress().is_complete;
+        let is_interleaved = self.reduces && !self.text.progress().has_ended();
         let order = if is_interleaved { BlockOrder::Interleaved } else { BlockOrder::Fixed };
         loop {
             let goal = {

@@ -36,23 +36,28 @@ pub struct ScanProgress {
     pub bytes: u64,
     /// Whether these are all rows of the table.
     pub is_complete: bool,
-    /// Whether the scan has failed, or [`TextScan::stop`] was called.
+    /// Whether [`TextScan::stop`] was called.
     pub is_stopped: bool,
-    /// Why the rest of the table can't be read.
+    /// Why the rest of the table can't be read. The blocks before it are still handed out.
     pub error: Option<Arc<TableError>>,
     /// The number of blocks that are bound to tickets.
     claimed: u64,
 }
 
 impl ScanProgress {
+    /// Returns whether the cursor has reached the end of the table, or an error.
+    pub fn has_ended(&self) -> bool {
+        self.is_complete || self.error.is_some()
+    }
+
     /// Returns whether more rows may follow.
     pub fn is_open(&self) -> bool {
-        !self.is_complete && !self.is_stopped
+        !self.has_ended() && !self.is_stopped
     }
 
     /// Returns whether no new ticket will get a block.
     pub fn is_exhausted(&self) -> bool {
-        self.is_stopped || (self.is_complete && self.unclaimed() == 0)
+        self.is_stopped || (self.has_ended() && self.unclaimed() == 0)
     }
 
     fn unclaimed(&self) -> u64 {
@@ -126,7 +131,7 @@ impl TextScan {
             }
             // The reading thread serves the waiting threads first, so that the cursor does not rest while one wakes up.
             let reserved = if (1..READS_FOR_OTHERS_MAX).contains(&reads) { state.waiting } else { 0 };
-            if state.progress.unclaimed() > reserved || state.progress.is_complete {
+            if state.progress.unclaimed() > reserved || state.progress.has_ended() {
                 let block = state.progress.claimed;
                 state.progress.claimed += 1;
                 state.tickets.insert(ticket, block);
@@ -162,7 +167,7 @@ impl TextScan {
                     (state.progress.rows, state.cursor) = (rows - rows % BLOCK_ROWS, Some(cursor));
                 }
             }
-            Err(error) => (state.progress.error, state.progress.is_stopped) = (Some(Arc::new(error)), true),
+            Err(error) => state.progress.error = Some(Arc::new(error)),
         }
         self.advanced.notify_all();
         true

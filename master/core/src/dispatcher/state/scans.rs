@@ -12,16 +12,20 @@ use quipu_scheduler::{JobOutcome, SchedulerEvent};
 use quipu_spec::ids::JobId;
 use std::sync::Arc;
 
-/// Corrects the scheduler's outcome of a job with tickets, whose failed rows and row count the scheduler does not know.
+/// Corrects the scheduler's outcome of a job with a scan. The scheduler takes an error of the scan for the end of the
+/// table, so that an earlier failed row is reported instead, however far the scan has run ahead. With tickets, it knows
+/// neither the failed rows nor the row count.
 pub(super) fn outcome_of(entry: &JobEntry, outcome: JobOutcome) -> Result<JobOutcome, ServiceError> {
-    if outcome != JobOutcome::Succeeded || !entry.leases_tickets() {
-        return Ok(outcome);
-    }
-    let rows_total = entry.rows_total();
+    let (Some(scan), JobOutcome::Succeeded) = (&entry.scan, &outcome) else { return Ok(outcome) };
+    let (has_tickets, rows_total, unreadable) =
+        (entry.leases_tickets(), entry.rows_total(), scan.text.progress().error);
     let progress = &entry.recorded().progress;
-    match progress.errors.first() {
-        Some(error) if entry.admitted.plan.fail_fast => Ok(JobOutcome::FailedRow { row: error.row }),
-        _ if rows_total == Some(progress.rows()) => Ok(outcome),
+    match (progress.errors.first(), unreadable) {
+        (Some(error), _) if has_tickets && entry.admitted.plan.fail_fast => {
+            Ok(JobOutcome::FailedRow { row: error.row })
+        }
+        (_, Some(error)) => Err(ServiceError::new(table_code(&error), error.to_string())),
+        _ if !has_tickets || rows_total == Some(progress.rows()) => Ok(outcome),
         _ => Err(ServiceError::new(Code::NoInput, "the job's shards ended before its table did")),
     }
 }
@@ -41,16 +45,16 @@ impl DispatcherState {
         }
     }
 
-    /// Tells the scheduler which rows or tickets it may lease, or fails the job if its table can't be read.
+    /// Tells the scheduler which rows or tickets it may lease.
     pub(crate) fn follow_scan(&mut self, job: JobId) {
         let Some(entry) = self.ctx.job(job) else { return };
         let (Some(scan), Some(order)) = (&entry.scan, entry.block_order()) else { return };
         let progress = scan.text.progress();
-        if let Some(error) = &progress.error {
-            return self.fail_job(job, ServiceError::new(table_code(error), error.to_string()));
-        }
         entry.update(|view| scan.show_rows(view));
         match order {
+            BlockOrder::Fixed if progress.error.is_some() => {
+                self.step(SchedulerEvent::RowsKnown { job, rows: progress.rows, last: true });
+            }
             BlockOrder::Fixed => {
                 let found = IndexProgress { rows: progress.rows, last: progress.is_complete };
                 self.rows_indexed(job, Ok(found));
