@@ -139,11 +139,12 @@ impl MasterService {
             let notified = notifier.notified();
             tokio::pin!(notified);
             notified.as_mut().enable();
-            if let Some(entry) = self.jobs.get(job) {
-                return Ok(Some(entry));
-            }
-            if self.view(job)?.state.is_final() {
-                return Ok(None);
+            // Read the state first. A job can start and end between the two reads, and an embedded job's results are
+            // only in its entry.
+            let has_ended = self.view(job)?.state.is_final();
+            let entry = self.jobs.get(job);
+            if entry.is_some() || has_ended {
+                return Ok(entry);
             }
             notified.await;
         }
