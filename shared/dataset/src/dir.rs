@@ -22,7 +22,7 @@ use crate::storage::SharedStorage;
 use layout::{LOCK, MANIFEST, PRIVATE_DIR, abort_marker, absolute, is_run_path, private_path};
 use quipu_node::config::LimitsConfig;
 use quipu_node::files::{SharedDirs, SharedFileError, revalidate};
-use quipu_node::objects::{ObjectError, ObjectStores, ObjectVersion, is_url};
+use quipu_node::objects::{ObjectError, ObjectStores, ObjectVersion, concurrently, is_url};
 use quipu_spec::dataset::{DatasetSink, run_id};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
@@ -142,6 +142,11 @@ impl DatasetDir {
 
     pub(crate) fn at(&self, path: &str) -> String {
         format!("{}{path}", self.root)
+    }
+
+    /// Runs two reads whose order does not matter. In an object store they run concurrently, which saves a round trip.
+    pub(crate) fn read_both<A, B: Send>(&self, first: impl FnOnce() -> A, second: impl Fn() -> B + Sync) -> (A, B) {
+        if is_url(&self.root) { concurrently(first, second) } else { (first(), second()) }
     }
 
     fn local_path(&self, path: &str) -> io::Result<PathBuf> {

@@ -136,8 +136,13 @@ impl DatasetDir {
 
     /// Removes the files in `_quipu/` of runs that have ended or died, to free their space for a new run.
     pub(crate) fn reclaim(&self) -> Result<(), DatasetError> {
-        let manifest = self.manifest()?.manifest;
-        let (private, leftovers) = (self.list(Selection::Private)?, Leftovers::new(&manifest, &[]));
+        self.reclaim_among(&self.manifest()?.manifest, &self.list(Selection::Private)?)
+    }
+
+    /// Like [`Self::reclaim`], for the listed `private` files. Both arguments may be outdated, because they are read
+    /// again before anything is removed.
+    pub(crate) fn reclaim_among(&self, manifest: &Manifest, private: &[StoredFile]) -> Result<(), DatasetError> {
+        let leftovers = Leftovers::new(manifest, &[]);
         // Use the newest file's modification time as the current time, because the storage's clock may differ from this
         // machine's clock.
         let now = private.iter().map(|file| file.modified).max();
@@ -145,7 +150,7 @@ impl DatasetDir {
             now.and_then(|now| now.duration_since(file.modified).ok()).is_some_and(|age| age >= IDLE_RUN_AGE)
         };
         let mut dead = Vec::new();
-        for (run, own) in open_runs(&private, &leftovers) {
+        for (run, own) in open_runs(private, &leftovers) {
             let has_files = own.iter().any(|file| file.path != abort_marker(run));
             if has_files && (own.iter().all(is_idle) || self.is_dead(run, &own)) {
                 dead.push(run.to_owned());

@@ -24,14 +24,18 @@ struct Inventory {
 }
 
 impl DatasetWriter {
-    /// Checks that the directory's current contents allow this run, and returns warnings about them.
-    pub(super) fn check(&self) -> Result<Vec<String>, DatasetError> {
-        let manifest = self.dir.manifest()?.manifest;
+    /// Checks that the directory's current contents allow this run, and returns warnings about them. Returns `None` if
+    /// the run is already committed.
+    pub(super) fn check(&self) -> Result<Option<Vec<String>>, DatasetError> {
+        let dir = &self.dir;
+        let (seen, (surroundings, private)) =
+            dir.read_both(|| dir.manifest(), || dir.read_both(|| self.surroundings(), || dir.list(Selection::Private)));
+        let manifest = seen?.manifest;
         if self.is_in(&manifest)? {
-            return Ok(Vec::new());
+            return Ok(None);
         }
         self.manifest_after(&manifest)?;
-        let mut warnings = self.check_overlap(&manifest)?;
+        let mut warnings = self.check_overlap(&manifest, &surroundings?)?;
         warnings.extend(self.column_warning(&manifest));
         // Workers test conditional writes themselves. If this client were killed during that test, no job would exist
         // to remove the test's object.
@@ -42,8 +46,8 @@ impl DatasetWriter {
         }
         // Ignore errors in removing the files of dead runs: this run does not depend on their removal, and
         // `quipu dataset clean` reports the errors.
-        let _ = self.dir.reclaim();
-        Ok(warnings)
+        let _ = private.and_then(|private| dir.reclaim_among(&manifest, &private));
+        Ok(Some(warnings))
     }
 
     /// Fails if the commit needs conditional writes and the object store does not support them.
@@ -231,7 +235,7 @@ impl DatasetWriter {
         // Check for overlaps here, because only now are the replaced partitions known. In an object store,
         // `WorkerRun::recheck` skips its own overlap check and relies on this call.
         if self.mode.replaces_rows() || (self.is_on_worker && is_url(&self.dir.root)) {
-            self.check_overlap(manifest)?;
+            self.check_overlap(manifest, &self.surroundings()?)?;
         }
         self.dir.prepare_publication(&self.staged_files(inventory))
     }

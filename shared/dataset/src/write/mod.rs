@@ -211,10 +211,11 @@ impl OutputTarget {
         if !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
             return Err(DatasetError::options("a directory takes rows as parquet, csv or ndjson"));
         }
-        let has_key = self.key.is_some();
         let mut writer = DatasetWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
-        writer.warnings = writer.check()?;
-        writer.is_repeat = has_key && writer.is_in(&writer.dir.manifest()?.manifest)?;
+        match writer.check()? {
+            Some(warnings) => writer.warnings = warnings,
+            None => writer.is_repeat = true,
+        }
         Ok(writer)
     }
 }

@@ -6,8 +6,13 @@ use crate::dir::layout::{MANIFEST, is_final_path, is_hidden, partition_key};
 use crate::dir::{DatasetDir, Manifest, Selection, StoredFile};
 use crate::error::DatasetError;
 use crate::read::format_of_extension;
+use quipu_calc::table::dataset::in_parallel;
+use quipu_node::objects::is_url;
 use quipu_spec::dataset::{CommitMode, directory_of};
 use std::sync::Arc;
+
+/// The number of ancestor directories whose manifests are requested from an object store concurrently.
+const MANIFESTS_AT_ONCE: usize = 4;
 
 /// The severity of an overlap between a run's rows and other rows that readers would also get.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,15 +43,31 @@ fn is_table(name: &str) -> bool {
     }
 }
 
-/// Returns the innermost dataset above `dir` whose readers would also read `dir`, with the path from that dataset to
-/// `dir` and the dataset's manifest.
-fn dataset_above(dir: &DatasetDir) -> Option<(DatasetDir, String, Manifest)> {
-    let mut visible = dir.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden));
+/// A dataset whose readers would also read a directory below it.
+struct OuterDataset {
+    root: String,
+    /// The path from `root` to the directory.
+    path: String,
+    manifest: Manifest,
+}
+
+/// What is stored above and in a run's directory.
+pub(super) struct Surroundings {
+    outer: Option<OuterDataset>,
+    /// The files that readers would find in the directory. Empty if the run does not look for them.
+    visible: Vec<StoredFile>,
+}
+
+/// Returns the innermost dataset above `dir` whose readers would also read `dir`.
+fn dataset_above(dir: &DatasetDir) -> Option<OuterDataset> {
+    let visible = Vec::from_iter(dir.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden)));
     // Skip any ancestor whose manifest can't be read, because the user may have no access to the parent directories.
-    visible.find_map(|(outer, path)| {
+    let read = |(outer, path): &(DatasetDir, String)| {
         let manifest = outer.manifest().ok()?.manifest;
-        manifest.has_dataset().then_some((outer, path, manifest))
-    })
+        manifest.has_dataset().then(|| OuterDataset { root: outer.root.clone(), path: path.clone(), manifest })
+    };
+    let at_once = if is_url(&dir.root) { MANIFESTS_AT_ONCE } else { 1 };
+    visible.chunks(at_once).find_map(|some| in_parallel(some, at_once, read).into_iter().flatten().next())
 }
 
 /// Returns a warning if the local output file `path` is inside a dataset, whose readers would then read the file too.
@@ -55,7 +76,7 @@ pub fn output_file_warning(path: &str) -> Option<String> {
     if !is_table(&path[directory_of(path).len()..]) {
         return None;
     }
-    let (outer, ..) = dataset_above(&DatasetDir::for_user(&format!("{path}/"), &Arc::default()))?;
+    let outer = dataset_above(&DatasetDir::for_user(&format!("{path}/"), &Arc::default()))?;
     Some(format!(
         "{path} is inside the dataset in {}, whose readers would get its rows too; write to a file outside it, or add \
          the rows to that dataset with --append",
@@ -64,16 +85,23 @@ pub fn output_file_warning(path: &str) -> Option<String> {
 }
 
 impl DatasetWriter {
-    /// Checks for other tables that overlap the run's directory. Fails if readers would get wrong rows after the
-    /// commit, and returns warnings for less severe overlaps.
-    pub(super) fn check_overlap(&self, manifest: &Manifest) -> Result<Vec<String>, DatasetError> {
-        let is_worker = self.dir.is_confined();
-        let mut overlaps = Vec::from_iter(self.enclosing_dataset(manifest));
+    /// Reads what [`Self::check_overlap`] needs from the storage.
+    pub(super) fn surroundings(&self) -> Result<Surroundings, DatasetError> {
         // A worker skips the search for other files when it appends, because for an append they cause only warnings,
         // which a worker cannot show.
-        if self.lists_other_files && !(is_worker && self.mode == CommitMode::Append) {
-            overlaps.extend(self.other_files(manifest)?);
+        if !self.lists_other_files || (self.dir.is_confined() && self.mode == CommitMode::Append) {
+            return Ok(Surroundings { outer: dataset_above(&self.dir), visible: Vec::new() });
         }
+        let list = || self.dir.list_data(Selection::Visible, &self.splitter.partition_by);
+        let (outer, visible) = self.dir.read_both(|| dataset_above(&self.dir), list);
+        Ok(Surroundings { outer, visible: visible? })
+    }
+
+    /// Checks for other tables that overlap the run's directory. Fails if readers would get wrong rows after the
+    /// commit, and returns warnings for less severe overlaps.
+    pub(super) fn check_overlap(&self, manifest: &Manifest, found: &Surroundings) -> Result<Vec<String>, DatasetError> {
+        let mut overlaps = Vec::from_iter(found.outer.as_ref().map(|outer| self.overlap_with(outer, manifest)));
+        overlaps.extend(self.other_files(manifest, &found.visible)?);
         match overlaps.iter().find(|overlap| self.refuses(overlap)) {
             Some(overlap) => {
                 Err(DatasetError::InvalidData { message: overlap.message.clone(), hint: Some(overlap.hint) })
@@ -91,31 +119,31 @@ impl DatasetWriter {
     pub(super) fn is_off_limits(&self) -> bool {
         let is_used = |file: &StoredFile| file.path == MANIFEST || file.run().is_some();
         self.dir.list(Selection::Private).is_ok_and(|files| !files.iter().any(is_used))
-            && self.enclosing_dataset(&Manifest::default()).is_some_and(|overlap| self.refuses(&overlap))
+            && dataset_above(&self.dir)
+                .is_some_and(|outer| self.refuses(&self.overlap_with(&outer, &Manifest::default())))
     }
 
-    fn enclosing_dataset(&self, own: &Manifest) -> Option<Overlap> {
-        let (outer, path, manifest) = dataset_above(&self.dir)?;
-        let (root, key) = (&self.dir.root, partition_key(&path));
+    fn overlap_with(&self, outer: &OuterDataset, own: &Manifest) -> Overlap {
+        let OuterDataset { path, manifest, .. } = outer;
+        let (root, key) = (&self.dir.root, partition_key(path));
         let has_rows_here = manifest.paths().any(|file| partition_key(directory_of(file)).starts_with(&key));
         let is_partition = path.split('/').next().is_some_and(|name| name.contains('='));
         if has_rows_here || (is_partition && !own.has_dataset()) {
-            return Some(Overlap {
+            return Overlap {
                 severity: Severity::Error,
                 message: format!("{root} is a partition of the dataset in {}", outer.root),
                 hint: "write to that dataset, with --partition-by and either --overwrite-partitions or --append",
-            });
+            };
         }
-        Some(Overlap {
+        Overlap {
             severity: if own.has_dataset() { Severity::Warning } else { Severity::Suspect },
             message: format!("{root} is inside the dataset in {}, whose readers would get its rows too", outer.root),
             hint: "write to a directory outside that dataset",
-        })
+        }
     }
 
-    /// Finds table files under the directory that its manifest does not list, and returns the most severe overlap.
-    fn other_files(&self, earlier: &Manifest) -> Result<Option<Overlap>, DatasetError> {
-        let files = self.dir.list_data(Selection::Visible, &self.splitter.partition_by)?;
+    /// Finds the tables among `files` that the manifest does not list, and returns the most severe overlap.
+    fn other_files(&self, earlier: &Manifest, files: &[StoredFile]) -> Result<Option<Overlap>, DatasetError> {
         let ended = earlier.ended_runs();
         let is_own = |file: &StoredFile| is_final_path(&file.path) && file.run().is_some_and(|run| ended.contains(run));
         if files.iter().all(|file| file.path == MANIFEST || is_own(file)) {

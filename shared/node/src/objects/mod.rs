@@ -4,6 +4,7 @@
 //! user's configuration files or the machine's metadata service, and never from a job.
 
 mod aws;
+mod concurrent;
 mod configured;
 mod endpoint;
 mod list;
@@ -17,6 +18,7 @@ mod xml;
 
 pub use crate::object_error::ObjectError;
 pub use crate::object_url::{ObjectUrl, SharedUrls, is_url};
+pub use concurrent::concurrently;
 pub(crate) use endpoint::bucket_mount;
 pub use list::{ListScope, ListedObject};
 pub use uploads::{FailedUpload, UploadQueue};

@@ -9,7 +9,7 @@ mod tests;
 pub use prober::Prober;
 
 use crate::files::{SharedDirs, SharedFileError};
-use crate::objects::{ListScope, ObjectError, ObjectStores, ObjectUrl, bucket_mount, is_url};
+use crate::objects::{ListScope, ObjectError, ObjectStores, ObjectUrl, bucket_mount, concurrently, is_url};
 use directory::OutputDirectory;
 use quipu_spec::job::FileVersion;
 use quipu_spec::storage::{
@@ -165,13 +165,17 @@ impl ProbedStorage {
         };
         let scope = ListScope { stem: mark_prefix(probe), is_shallow: true };
         let private = format!("{dir}{PRIVATE_DIRECTORY}");
-        let listed = self.stores.list_within(&private, &scope, usize::MAX, Box::new(|_| true))?;
+        let (listed, (has_manifest, is_accepted)) = concurrently(
+            || self.stores.list_within(&private, &scope, usize::MAX, Box::new(|_| true)),
+            || concurrently(|| exists(MANIFEST), || exists(ACCEPT_FILE)),
+        );
+        let listed = listed?;
         let names = BTreeSet::from_iter(listed.iter().filter_map(|at| at.object.url.rsplit('/').next()));
         Ok(ProbeFindings {
             seen: seen(marks, own, |mark| names.contains(mark_name(probe, mark.number).as_str())),
             mount: bucket_mount(dir)?,
-            content: if exists(MANIFEST)? { StorageContent::Dataset } else { StorageContent::Nothing },
-            is_accepted: exists(ACCEPT_FILE)?,
+            content: if has_manifest? { StorageContent::Dataset } else { StorageContent::Nothing },
+            is_accepted: is_accepted?,
         })
     }
 
