@@ -178,15 +178,19 @@ impl DirectIndex {
     /// yet, `look_up` is called with the first row of each cell, and must return the groups of those rows.
     pub(super) fn groups_of(&mut self, cells: &[u32], look_up: impl FnOnce(&[usize]) -> Vec<u32>) -> Vec<u32> {
         let known = |array: &[u32]| cells.iter().map(|cell| array[*cell as usize]).collect::<Vec<u32>>();
-        let (groups, left_out) = (known(&self.cells), self.cells.len() as u32 - 1);
-        let is_new = |any, (group, cell): (&u32, &u32)| any | (*group == NO_GROUP) & (*cell != left_out);
-        if !groups.iter().zip(cells).fold(false, is_new) {
-            return groups;
+        let left_out = self.cells.len() as u32 - 1;
+        // The array is empty after a change of the dictionaries, which small files cause in every block.
+        if self.filled > 0 {
+            let groups = known(&self.cells);
+            let is_new = |any, (group, cell): (&u32, &u32)| any | (*group == NO_GROUP) & (*cell != left_out);
+            if !groups.iter().zip(cells).fold(false, is_new) {
+                return groups;
+            }
         }
         // Collect the first row of each cell that has no group yet. With many cells the loop is branchless, because the
         // branch would be unpredictable. With few, a store in every row would delay the next row's load.
         let has_few_cells = 32 * self.cells.len() < cells.len();
-        let (mut firsts, mut count) = (vec![0; cells.len() + 1], 0);
+        let (mut firsts, mut count) = (vec![0; cells.len().min(self.cells.len()) + 1], 0);
         self.cells[left_out as usize] = PENDING;
         for (row, cell) in cells.iter().enumerate() {
             let group = &mut self.cells[*cell as usize];
