@@ -90,11 +90,19 @@ impl<L: Aggregator> AggregatorStates<L> {
                 refused.push(row);
             }
         }
-        for (index, row) in refused.iter().copied().enumerate() {
-            if !ahead.is_empty()
-                && let Some(later) = refused.get(index + ROWS_AHEAD / 2)
+        self.push_rows(rows, groups, &refused);
+    }
+
+    /// Adds the `selected` rows of a block to their groups on the general path.
+    #[inline(never)]
+    fn push_rows(&mut self, rows: &AggregateRows<'_>, groups: &[u32], selected: &[usize]) {
+        let prefetches = is_beyond_cache(&self.states);
+        for (index, row) in selected.iter().copied().enumerate() {
+            if prefetches
+                && let Some(later) = selected.get(index + ROWS_AHEAD / 2)
+                && let Some(state) = self.states.get(groups[*later] as usize)
             {
-                L::prefetch_heap(&self.states[groups[*later] as usize]);
+                L::prefetch_heap(state);
             }
             self.change(groups[row] as usize, |aggregator, state| aggregator.add(state, rows, row));
         }
@@ -122,6 +130,7 @@ impl<L: Aggregator> AggregatorStates<L> {
     }
 
     /// Gives every group a state, which takes over the group's rows in `leaders` or `log`.
+    #[inline(never)]
     fn make_states(&mut self) {
         if let Some(leaders) = self.leaders.take() {
             self.states = (0..leaders.groups()).map(|group| self.state_in(&leaders, group)).collect();
@@ -158,13 +167,13 @@ impl<L: Aggregator> AggregatorStates<L> {
         if !self.totals.accepts(&terms) {
             self.move_totals();
         }
-        for row in self.totals.add(terms, groups, self.groups) {
-            self.change(groups[row] as usize, |aggregator, state| aggregator.add(state, rows, row));
-        }
+        let refused = self.totals.add(terms, groups, self.groups);
+        self.push_rows(rows, groups, &refused);
         Some(())
     }
 
     /// Adds each group's running totals to its state, and clears the totals.
+    #[cold]
     fn move_totals(&mut self) {
         let totals = std::mem::take(&mut self.totals);
         for group in 0..self.groups {
@@ -206,16 +215,12 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     }
 
     fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>) {
-        let (states, column) = ([&rows.values.states, &rows.second.states], &rows.values.column);
-        let states = &states[usize::from(std::ptr::eq(rows.values, rows.second))..];
-        let is_whole = states.iter().all(|states| count_valid(states) == states.len());
+        let column = &rows.values.column;
+        let is_whole = has_all_values(rows);
         if is_whole && groups.is_none() && self.change(0, |aggregator, state| aggregator.add_all(state, column)) {
             return;
         }
-        let mut groups = groups.map_or_else(|| vec![0; states[0].len()].into(), Cow::Borrowed);
-        if !is_whole {
-            states.iter().for_each(|states| groups = without_invalid(&groups, states).into());
-        }
+        let mut groups = groups_of_values(rows, groups, is_whole);
         if let Some(mut words) = self.aggregator.words(column) {
             if groups.contains(&NO_GROUP) {
                 remove_excluded(groups.to_mut(), &mut words);
@@ -287,6 +292,28 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
         let log = self.log.as_ref().map_or(0, WordLog::memory_bytes);
         size_of_val(&*self.states) + leaders + log + self.totals.memory_bytes() + self.heap_bytes
     }
+}
+
+/// Returns the row states of the aggregate's one or two arguments.
+fn argument_states<'r>(rows: &AggregateRows<'r>) -> impl Iterator<Item = &'r [RowState]> {
+    let is_unary = std::ptr::eq(rows.values, rows.second);
+    [&rows.values.states[..], &rows.second.states[..]].into_iter().skip(is_unary.into())
+}
+
+#[inline(never)]
+fn has_all_values(rows: &AggregateRows<'_>) -> bool {
+    argument_states(rows).all(|states| count_valid(states) == states.len())
+}
+
+/// Returns the group of each row, or [`NO_GROUP`] if an argument has no value. `is_whole` is the result of
+/// [`has_all_values`]. Without `groups`, all rows are in group 0.
+#[inline(never)]
+fn groups_of_values<'g>(rows: &AggregateRows<'_>, groups: Option<&'g [u32]>, is_whole: bool) -> Cow<'g, [u32]> {
+    let groups = groups.map_or_else(|| vec![0; rows.values.states.len()].into(), Cow::Borrowed);
+    if is_whole {
+        return groups;
+    }
+    argument_states(rows).fold(groups, |groups, states| without_invalid(&groups, states).into())
 }
 
 /// Returns `groups` with [`NO_GROUP`] for each row without a value. In place, this would compile to slow masked stores.

@@ -7,6 +7,7 @@ use crate::ReduceError;
 use crate::encoding::{put_slice, take_slice};
 use crate::radix::sorted_indexes;
 use bytes::Bytes;
+use std::any::Any;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt::Debug;
@@ -291,11 +292,25 @@ pub(super) type RangeGroups<'a, 'b> = &'b mut dyn Iterator<Item = &'a [RunEntry<
 
 /// Calls `work` on each key range, in parallel if there are several, and passes the results to `take` in order. `work`
 /// is expected to produce about `group_bytes` per group, and all pending results should fit in `bytes_max`.
-pub(super) fn for_ranges<T: Send>(
+pub(super) fn for_ranges<T: Send + 'static>(
     runs: &[Arc<SortedRun>],
-    (group_bytes, bytes_max): (usize, usize),
+    sizes: (usize, usize),
     work: impl Fn(RangeGroups<'_, '_>) -> Result<T, ReduceError> + Sync,
     mut take: impl FnMut(T) -> Result<(), ReduceError>,
+) -> Result<(), ReduceError> {
+    for_ranges_erased(runs, sizes, &|groups| Ok(Box::new(work(groups)?)), &mut |result| {
+        take(*result.downcast().expect("every result comes from `work`"))
+    })
+}
+
+/// The result for one key range. Its type is erased, so that the threads and channels are compiled once.
+type RangeResult = Box<dyn Any + Send>;
+
+fn for_ranges_erased(
+    runs: &[Arc<SortedRun>],
+    (group_bytes, bytes_max): (usize, usize),
+    work: &(dyn Fn(RangeGroups<'_, '_>) -> Result<RangeResult, ReduceError> + Sync),
+    take: &mut dyn FnMut(RangeResult) -> Result<(), ReduceError>,
 ) -> Result<(), ReduceError> {
     let threads = quipu_kernel::cores().min(THREADS_MAX);
     // Size the key ranges so that `2 * threads + 1` results fit in `bytes_max`: each thread holds one finished result
