@@ -114,15 +114,20 @@ impl ProgressDisplay {
     }
 }
 
+const STAGES_TEMPLATE: &str = "{percent:>3} % [{bar:30}] {msg}  {elapsed}";
+const TOTAL_TEMPLATE: &str = "{percent:>3} % [{bar:30}] {rows} of {total} rows  {rate} rows/s  {eta} left";
+const ESTIMATE_TEMPLATE: &str = "{percent:>3} % [{bar:30}] {rows} of about {total} rows  {rate} rows/s  {eta} left";
+const SPINNER_TEMPLATE: &str = "{spinner} {rows} rows  {rate} rows/s  {elapsed}";
+
 fn style(job: &JobView) -> ProgressStyle {
     let template = if job.progress.is_some() {
-        "{percent:>3} % [{bar:30}] {msg}  {elapsed}"
+        STAGES_TEMPLATE
     } else if job.rows_total.is_some() {
-        "{percent:>3} % [{bar:30}] {rows} of {total} rows  {rate} rows/s  {eta} left"
+        TOTAL_TEMPLATE
     } else if job.rows_estimate.is_some() {
-        "{percent:>3} % [{bar:30}] {rows} of about {total} rows  {rate} rows/s  {eta} left"
+        ESTIMATE_TEMPLATE
     } else {
-        "{spinner} {rows} rows  {rate} rows/s  {elapsed}"
+        SPINNER_TEMPLATE
     };
     // Parsing fails only on a typo in the template, in which case the default bar is used.
     ProgressStyle::with_template(template)
@@ -207,9 +212,8 @@ mod tests {
 
     #[test]
     fn progress_bar_templates_are_valid() {
-        for (rows_total, rows_estimate) in [(Some(10), None), (None, Some(10)), (None, None)] {
-            let _ = style(&JobView { rows_total, rows_estimate, ..crate::harness::view(quipu_spec::ids::JobId(1)) });
+        for template in [STAGES_TEMPLATE, TOTAL_TEMPLATE, ESTIMATE_TEMPLATE, SPINNER_TEMPLATE] {
+            assert!(ProgressStyle::with_template(template).is_ok(), "{template}");
         }
-        assert!(ProgressStyle::with_template("{percent:>3} % [{bar:30}] {rows}").is_ok());
     }
 }
