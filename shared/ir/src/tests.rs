@@ -161,7 +161,7 @@ fn slower_formulas_have_higher_cost_estimates() {
 }
 
 #[test]
-fn deepest_allowed_formula_is_lowered_on_a_small_stack() {
+fn lowering_a_deep_formula_does_not_overflow_a_small_stack() {
     let limits = FormulaLimits { tokens_max: 16_000, tree_depth_max: 8_000, ..FormulaLimits::CEILING };
     let work = move || {
         let sum = Formula::parse(&format!("x{}", "+x".repeat(7_900)), &limits).unwrap();

@@ -84,7 +84,7 @@ fn unreadable_file_fails_a_job_only_after_the_earlier_rows() {
 }
 
 #[test]
-fn file_that_is_replaced_during_a_job_fails_it() {
+fn job_fails_if_its_input_file_is_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let (path, other) = (dir.path().join("all.csv"), dir.path().join("other.csv"));
     fs::write(&path, "x\n".to_owned() + &"1\n".repeat(2_000_000)).unwrap();

@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn estimated_total_is_marked_and_never_below_the_rows_done() {
+    fn estimated_total_is_never_below_the_rows_done() {
         let job = JobView { rows_total: None, elapsed_ms: 0, ..crate::harness::view(quipu_spec::ids::JobId(1)) };
         let lines = [40, 9].map(|rows| line(&JobView { rows_estimate: Some(rows), ..job.clone() }));
         assert_eq!(lines, ["progress: 10 of about 40 rows", "progress: 10 of about 10 rows"]);

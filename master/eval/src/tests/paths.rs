@@ -264,7 +264,7 @@ async fn cache_key_includes_every_field_of_the_policy() {
 }
 
 #[tokio::test]
-async fn null_or_list_of_an_evaluation_shadows_shared_members() {
+async fn null_or_list_variable_of_one_evaluation_overrides_the_shared_variable() {
     let own = [json!({}), json!({"items": null}), json!({"items": []}), json!({"items": [{"sku": 1}]})];
     let evaluations = own.map(|own| json!({"formula": "sum(items.qty)", "variables": own}));
     let json = json!({"evaluations": evaluations, "variables": {"items": [{"qty": 5}]}}).to_string();

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn output_matches_presorted_rows_for_any_threads_and_memory() {
+    fn sorted_output_does_not_depend_on_thread_count_or_memory_budget() {
         let key = |row: &i64| (row % 11 > 0).then_some(row * 7919 % 1009);
         let batch = |rows: &[i64]| {
             let lists = rows.iter().map(|row| (row % 50 == 0).then_some([Some(*row as f64)]));

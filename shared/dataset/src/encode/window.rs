@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn threshold_drops_only_rows_beyond_the_limit() {
+    fn top_k_threshold_drops_only_rows_beyond_the_limit() {
         for keys in ["r", "r:desc", "i:desc", "i % 2 == 0,r:desc", "str(r):desc,i:desc"] {
             let (result, rows) = top_of_sweep(keys, Some(20));
             assert_eq!(result, top_of_sweep(keys, None).0, "{keys}");

@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn role_of_a_column_depends_on_the_calls_around_it() {
+    fn column_roles_depend_on_the_enclosing_expressions() {
         for (formula, expected) in [
             ("x", vec![]),
             ("len(`X`) + 1", vec![]),

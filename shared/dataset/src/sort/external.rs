@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn sort_spills_when_the_worker_takes_the_memory() {
+    fn sort_spills_when_the_shared_memory_budget_runs_low() {
         let config = WorkerConfig { slots: 1, memory_bytes_max: 256 << 20, ..WorkerConfig::default() };
         let worker = ByteBudget::new("memory", config.memory_bytes_max);
         let mut sort = ExternalSort::new(usize::MAX, Box::new(ClientSpace::new(&config, None, Some(worker.clone()))));

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cached_texts_get_the_numbers_of_the_hash_table() {
+    fn string_cache_does_not_change_group_numbers() {
         let text = |row: usize| match row % 4 {
             0 => None,
             1 => Some("\0".repeat(row % 19)),

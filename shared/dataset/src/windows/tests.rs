@@ -134,7 +134,7 @@ fn swept(formula: &str, route: Route) -> Bytes {
 }
 
 #[test]
-fn held_columns_give_the_same_values_as_chunks() {
+fn window_values_from_in_memory_columns_match_encoded_chunks() {
     for formula in [
         "cumsum(i * 0.1, i % 7 * 4096)",
         "lead(str(i), 2, str(i % 50))",

@@ -314,7 +314,7 @@ fn partition_overwrite_conflicts_only_within_its_partitions() {
 }
 
 #[test]
-fn commit_fails_if_a_file_is_in_place_of_a_partition_directory() {
+fn commit_fails_if_a_partition_path_is_a_regular_file() {
     let scene = Scene::new();
     scene.commit(1, "create", &["a"]);
     fs::write(scene.at("k=b"), "").unwrap();

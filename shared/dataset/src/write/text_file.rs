@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_csv_equals_parsed_csv() {
+    fn splitting_a_csv_buffer_matches_splitting_a_stream() {
         for rows in texts(b"a ,\"\r\n", 6) {
             for header in [&b""[..], b"x\n", b"x,y\n", b"\xef\xbb\xbfx\n", b"\xff\n"] {
                 // For other texts, both methods run the same code.
@@ -124,12 +124,12 @@ mod tests {
     }
 
     #[test]
-    fn joined_lines_equal_parsed_lines() {
+    fn splitting_an_ndjson_buffer_matches_splitting_a_stream() {
         texts(b"1\r\n", 4).for_each(|rows| assert_same_files(RowFormat::Ndjson, b"", &rows));
     }
 
     #[test]
-    fn quoted_fields_need_no_csv_reader() {
+    fn csv_fast_path_handles_quoted_fields() {
         let file = TextFile::from_csv(&[b"x;y\n", b"\"a;\r\n\";\"b\"\"\"\n\"c,\";1\n"], b';').unwrap();
         assert_eq!(file.bytes, b"x;y\n\"a;\r\n\";\"b\"\"\"\nc,;1\n");
         assert_eq!(file.rows, 2);

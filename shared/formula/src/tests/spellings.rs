@@ -60,7 +60,7 @@ fn formatted_spellings_keep_their_values() {
 }
 
 #[test]
-fn spellings_work_in_definitions() {
+fn alternative_syntax_works_in_user_defined_functions() {
     assert_section("values", |line| {
         let definition = format!("own(a, b, s, u, n, d, xs, code) = {}", line[0]);
         (run_defining("OWN(a, b, s, u, n, d, xs, code)", INPUTS, &[definition]), Ok((value(&line[1]), Vec::new())))

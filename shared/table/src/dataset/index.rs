@@ -452,17 +452,17 @@ mod tests {
     }
 
     #[test]
-    fn index_of_counted_parts_opens_no_file() {
+    fn index_opens_no_file_if_row_counts_are_known() {
         assert_eq!(indexed_rows(&[part(1, 5), part(1, 0), part(1, 7)]), Some(12));
     }
 
     #[test]
-    fn index_ignores_counts_of_other_versions() {
+    fn index_ignores_the_row_count_of_a_modified_file() {
         assert_eq!(indexed_rows(&[part(1, 5), part(2, 5)]), None);
     }
 
     #[test]
-    fn counts_do_not_leave_the_process() {
+    fn row_counts_are_not_serialised() {
         let sent = serde_json::from_value(serde_json::to_value(part(1, 5)).unwrap()).unwrap();
         assert_eq!(indexed_rows(&[part(1, 5), sent]), None);
     }

@@ -16,7 +16,7 @@ fn batch(columns: &[(&str, ArrayRef)]) -> RecordBatch {
 }
 
 #[test]
-fn failed_rows_are_reported_in_columns_of_several_blocks() {
+fn failed_row_in_a_later_block_is_reported_with_its_row_number() {
     let x: Vec<f64> = (0..10_000).map(f64::from).collect();
     let n: Vec<i64> = (0..10_000).collect();
     let nulls: Vec<bool> = n.iter().map(|n| n % 1000 == 1).collect();

@@ -28,7 +28,7 @@ fn run(spec: &JobSpec, tier: TierChoice, rows: Range<u64>) -> String {
 }
 
 #[test]
-fn elements_depend_on_neither_tier_nor_shard() {
+fn indexed_draws_are_independent_of_tier_or_sharding() {
     let formula = "s = 0.0; for(k, 30, s += float(z[k]) - float(z[n % 30]), k < n); s";
     for method in [SampleMethod::Random, SampleMethod::Latin, SampleMethod::Sobol] {
         for draw in ["normal(0,1)", "lognormal(0,two)", "exponential(2)", "integer(1,6)", "bernoulli(0.3)"] {
@@ -47,7 +47,7 @@ fn elements_depend_on_neither_tier_nor_shard() {
 }
 
 #[test]
-fn elements_equal_plain_draws_of_their_names() {
+fn indexed_draw_equals_separately_declared_elements() {
     let values = |draws| run(&sample("z[0] - z[1]", draws, SampleMethod::Random), TierChoice::Auto, 0..ROWS);
     assert_eq!(values(&["z[two]=gamma(two,1/2)"][..]), values(&["z[0]=gamma(2,0.5)", "z[1]=gamma(2,0.5)"]));
 }

@@ -95,7 +95,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(3_000))]
 
     #[test]
-    fn excluded_rows_neither_pass_nor_fail(
+    fn condition_is_false_or_null_in_pruned_rows(
         text in condition(),
         rows in prop::collection::vec(prop::array::uniform6(0..6_usize), 1..4),
     ) {

@@ -126,7 +126,7 @@ fn intervals_of_indices_cover_the_true_values() {
 }
 
 #[test]
-fn correlated_and_dependent_draws_are_one_input() {
+fn dependent_draws_share_sobol_indices() {
     let query = analysis("a + b + x", &["x=normal(m,1)", "b=normal(0,1)", "m=normal(0,1)", "a=normal(0,1)"]);
     let query = Query { correlations: vec![parse_correlation("a,b=0.5").unwrap()], ..query };
     assert_indices(&query, &[("a+b", [0.6, 0.6]), ("m+x", [0.4, 0.4])]);
@@ -143,7 +143,7 @@ fn replicates_and_indices_do_not_depend_on_shards() {
 }
 
 #[test]
-fn indexed_draw_is_one_input() {
+fn elements_of_an_indexed_draw_share_sobol_indices() {
     let query = analysis("t = a; for(k, 3, t += z[k]); t", &["z[3]=normal(0,1)", "a=normal(0,1)"]);
     assert_indices(&query, &[("a", [0.25, 0.25]), ("z[3]", [0.75, 0.75])]);
 }
