@@ -56,7 +56,8 @@ impl PreparedFormula {
         })
     }
 
-    /// Returns whether the formula was checked for these relevant variables, with their types in `row`.
+    /// Returns whether the formula was type-checked with exactly these variables, and with the types that they have in
+    /// `row`.
     pub(super) fn is_for(&self, variables: &[Variable<'_>], row: usize) -> bool {
         let mut pairs = self.types.iter().zip(variables);
         self.types.len() == variables.len()

@@ -66,7 +66,7 @@ fn table_error(name: &str, error: &TableError) -> ServiceError {
     ServiceError::new(table_code(error), format!("{name}: {error}"))
 }
 
-/// Returns the code with which a table's error fails a job.
+/// Returns the error code for a job that fails with a table error.
 pub fn table_code(error: &TableError) -> Code {
     if matches!(error.cause(), TableError::Changed) { Code::TableChanged } else { Code::UnreadableTable }
 }

@@ -8,7 +8,7 @@ use crate::arrays::{ArrayTile, Dtype, PerAxis, TileBuffer, TiledArray, Tiling, b
 use quipu_calc::engine::{ElementFormat, StridedCode, StridedScratch};
 use std::sync::Arc;
 
-/// From this size, a result and its inputs would not stay in the last cache of most processors.
+/// At this size and above, a result and its inputs exceed the last-level cache of most processors.
 const UNCACHED_BYTES_MIN: usize = 12 << 20;
 
 /// An input column and its array. The array is `None` for a scalar, whose value is in the column.

@@ -1,4 +1,4 @@
-//! Applies masks of kept rows.
+//! Filters bitmaps by a row mask, and converts a mask to row indexes.
 
 use arrow_buffer::BooleanBuffer;
 use multiversion::multiversion;

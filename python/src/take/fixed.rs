@@ -1,4 +1,4 @@
-//! Takes rows from columns whose values have one width.
+//! Takes rows from fixed-width columns.
 
 use super::{ColumnTake, ROWS_AHEAD, TURN_ROWS};
 use quipu_kernel::prefetch::{LINE_BYTES, prefetch_line};
@@ -45,7 +45,7 @@ fn boxed<'a, const N: usize>(
 impl<const N: usize, F: Fn(u64) -> [u8; N] + Copy> ColumnTake for FixedTake<'_, N, F> {
     fn turn(&mut self, indexes: &[u64]) -> usize {
         let (value, unaligned) = (self.value, self.out.as_ptr().addr().wrapping_neg() % LINE_BYTES / N);
-        // Narrow values are not limited by the memory.
+        // Narrow values use ordinary stores, because memory bandwidth is not their bottleneck.
         if N < size_of::<u64>() || unaligned > 0 || indexes.len() < TURN_ROWS {
             let rows = indexes.len().min(if unaligned > 0 { unaligned } else { LINE_BYTES });
             let cells = self.out.split_off_mut(..rows).expect("each row has space");

@@ -3,15 +3,15 @@
 use quipu_kernel::prefetch::LINE_BYTES;
 use quipu_run::in_memory::UncachedStores;
 
-/// The most bytes that a [`LineWriter`] takes at once.
+/// The maximum number of bytes in one [`LineWriter::commit`].
 pub(super) const STAGED_BYTES: usize = 2048;
 
-/// Collects bytes until they fill lines of the output. It discards those that do not fit.
+/// Buffers bytes and writes them as whole cache lines. Bytes beyond the end of the output are counted but discarded.
 pub(super) struct LineWriter<'a> {
-    /// The space that is not written yet. It begins at a line.
+    /// The unwritten part of the output, aligned to a cache line.
     out: &'a mut [[u8; LINE_BYTES]],
     staged: [u8; STAGED_BYTES + LINE_BYTES],
-    /// The number of bytes so far. Those of an incomplete last line are at the start of `staged`.
+    /// The number of bytes appended. An incomplete last cache line is kept at the start of `staged`.
     pub(super) len: usize,
     stores: UncachedStores<'a>,
 }

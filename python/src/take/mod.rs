@@ -1,7 +1,7 @@
 //! Takes the rows that a job has kept from the columns of its input, on several threads.
 //!
-//! Several columns take turns at a few rows each. Memory is read faster in several streams than in one, and the work on
-//! strings then overlaps the waits for numbers.
+//! Columns are copied round-robin, a few rows per turn. Several streams read memory faster than one, and copying
+//! strings hides the memory latency of the numeric columns.
 
 mod bits;
 mod fixed;
@@ -29,12 +29,12 @@ use texts::{TextChunk, TextSource, take_texts};
 
 /// The estimated cost of taking one value.
 const VALUE_NS: f64 = 2.0;
-/// The rows of a selection whose indexes are listed at once.
+/// The number of mask bits that are converted to row indexes at a time.
 const PART_ROWS: usize = 16 * 1024;
 /// The prefetch distance, in output rows.
 const ROWS_AHEAD: usize = 64;
 const TURN_ROWS: usize = 32;
-/// The most columns that take turns. A processor prefetches only a few streams.
+/// The maximum number of columns that are copied round-robin, because a processor prefetches only a few streams.
 const STREAMS_MAX: usize = 6;
 
 thread_local! {
@@ -57,13 +57,13 @@ pub(crate) struct KeptRows {
 
 /// Appends rows of one column to its result.
 trait ColumnTake {
-    /// Takes about [`TURN_ROWS`] of the first rows of `indexes`, and returns their number, which is at least 1.
+    /// Takes roughly the first [`TURN_ROWS`] rows of `indexes`. Returns the number taken, which is at least 1.
     fn turn(&mut self, indexes: &[u64]) -> usize;
 
     fn finish(self: Box<Self>) {}
 }
 
-/// Columns of values of one width, whose kept rows are stored one after another.
+/// Columns of the same fixed width, whose results are stored consecutively in one buffer.
 struct FixedColumns<'a> {
     width: usize,
     columns: Vec<&'a [u8]>,
@@ -100,7 +100,7 @@ impl KeptRows {
         Self { len: indexes.len(), selection: RowSelection::Listed(indexes) }
     }
 
-    /// Returns ranges of the selection that keep rows, each with their number.
+    /// Splits the selection into ranges, each with its number of kept rows. Omits the ranges that keep no row.
     fn morsels(&self, plan: &MorselPlan) -> Vec<(Range<usize>, usize)> {
         let len = if let RowSelection::Mask(mask) = &self.selection { mask.len() } else { self.len };
         let parts = plan.shrinking(len.div_ceil(PART_ROWS), PART_ROWS);
@@ -134,7 +134,7 @@ impl KeptRows {
         columns.into_iter().for_each(ColumnTake::finish);
     }
 
-    /// Returns a chunk for each morsel, and the memory of them all.
+    /// Returns a chunk for each morsel, and one buffer for all the chunks.
     fn plan_chunks(
         &self,
         source: &TextSource<'_>,
@@ -148,7 +148,8 @@ impl KeptRows {
         (chunks, memory)
     }
 
-    /// Returns the kept rows of each of `fixed`, then with `adds_indexes` their indexes, and the kept rows of `texts`.
+    /// Gathers the kept rows. Returns a buffer for each entry of `fixed`, followed by a buffer of row indexes if
+    /// `adds_indexes` is set, and the columns of `texts` for each morsel.
     fn gather(
         &self,
         py: Python<'_>,
@@ -284,7 +285,7 @@ impl KeptRows {
             buffers[0] = taken.next().expect("each column of fixed width has a buffer").finish();
             let builder = data.into_builder().offset(0).len(self.len).buffers(buffers).nulls(nulls);
             #[allow(unsafe_code, reason = "validating views would take longer than copying them")]
-            // SAFETY: the values are those of a valid array, whose other buffers they keep.
+            // SAFETY: the values are copied from a valid array, and the data buffers that views refer to are unchanged.
             let data = unsafe { builder.build_unchecked() };
             make_array(data)
         });

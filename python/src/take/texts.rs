@@ -40,14 +40,14 @@ impl<'a> TextSource<'a> {
     }
 }
 
-/// The layout of one chunk: its offsets and then its bytes, each in whole lines.
+/// The layout of one chunk: its offsets and then its bytes, each padded to whole cache lines.
 pub(super) struct TextChunk {
     rows: usize,
     capacity: usize,
-    /// The bytes of the strings, once they are taken.
+    /// The total length of the strings, once they are copied.
     bytes: Option<usize>,
     nulls: Option<NullBuffer>,
-    /// The strings in memory of their own, if they exceed the capacity.
+    /// A separately allocated array of the strings, if they exceed `capacity`.
     replacement: Option<ArrayRef>,
 }
 
@@ -66,7 +66,7 @@ impl TextChunk {
         self.offset_bytes().next_multiple_of(LINE_BYTES) + self.capacity
     }
 
-    /// If the strings have not fitted, has `run` take them again into memory of their size.
+    /// If the strings exceeded the capacity, calls `run` to copy them again into a buffer that is large enough.
     pub(super) fn repair(&mut self, source: &TextSource<'_>, run: impl FnOnce(Box<dyn ColumnTake + '_>)) {
         if let Some(bytes) = self.bytes.filter(|bytes| *bytes > self.capacity) {
             let mut larger = Self::new(self.rows, bytes);
@@ -95,12 +95,12 @@ impl TextChunk {
 }
 
 struct TextTake<'a> {
-    /// The arrays from the current one on.
+    /// The remaining source arrays, starting with the current one.
     arrays: &'a [(usize, &'a LargeStringArray)],
     chunk: &'a mut TextChunk,
     ends: LineWriter<'a>,
     bytes: LineWriter<'a>,
-    /// The valid rows, up to the last one from an array with nulls.
+    /// The validity bitmap. It ends at the last row that came from an array with nulls.
     valid: BooleanBufferBuilder,
     /// Strings up to this length are copied with the bytes after them, so that no branch depends on their length.
     width: usize,
@@ -150,7 +150,7 @@ impl TextTake<'_> {
         done
     }
 
-    /// Copies strings of any length, and widens the moves of later turns.
+    /// Copies strings of any length, and raises `width` to the longest length for later turns.
     #[inline(never)]
     fn copy_exactly(&mut self, indexes: &[u64]) {
         let ((first, texts), mut staged) = (self.arrays[0], 0);

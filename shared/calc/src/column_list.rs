@@ -22,7 +22,7 @@ pub fn parse_key(text: &str) -> (Option<String>, String) {
             name.and(text.split_once('=')).map(|(name, rest)| (name.to_owned(), rest))
         }
     };
-    // In another spelling, `;` may be in single quotes or separate arguments.
+    // A `;` does not always chain statements: in alternative syntax, it may be in single quotes or separate arguments.
     let has_chain = |formula: &str| {
         formula.split('"').step_by(2).any(|code| code.contains(';'))
             && !Formula::parse(formula, &FormulaLimits::CEILING)

@@ -1,7 +1,7 @@
-//! Decides which draws of a job are indexed.
+//! Decides which draws of a job are indexed, meaning that they have several elements per row.
 //!
-//! Brackets are letters of a name, so `z[3]` is also a valid name of a plain draw. Such draws are indexed only if the
-//! job's formulas read one of them with another index, or pass it to a function that has an index.
+//! A name may contain brackets, so the draw `z[3]` can be three elements or a single value named `z[3]`. Such draws are
+//! indexed only if a formula reads one with a different index, or passes one to a function that uses indexing.
 
 use crate::error::CompileError;
 use quipu_formula::{Formula, FormulaLimits, name_tokens};
@@ -44,7 +44,7 @@ pub(crate) fn indexed_draws(spec: &JobSpec) -> Vec<(&Draw, usize)> {
             .flat_map(|word| word.split('[').flat_map(|part| part.split(is_other_sign).chain([part])))
             .any(|base| by_base.contains_key(base))
     };
-    // In a loop over `n`, `z[n]` is an element even if the draw has that very name.
+    // In a loop whose counter is `n`, `z[n]` reads an element, even if the draw itself is named `z[n]`.
     let loops_over_length = |text: &str| {
         let named = Vec::from_iter(by_base.values().flatten().filter(|(draw, _)| text.contains(&draw.name)));
         !named.is_empty()
@@ -54,8 +54,8 @@ pub(crate) fn indexed_draws(spec: &JobSpec) -> Vec<(&Draw, usize)> {
                 named.any(|(base, length)| loops.iter().any(|(own, reads)| *own == length && reads.contains(&base)))
             })
     };
-    // The passes of totals have only some of the formulas. All draws are indexed or none, so that each element has the
-    // same Sobol dimension in every pass.
+    // Index either all of these draws or none. A totals pass has only some of the job's formulas, but each element must
+    // get the same Sobol dimension in every pass.
     if !spec.formulas().any(|text| reads_element(text) || loops_over_length(text)) {
         return Vec::new();
     }
@@ -64,7 +64,8 @@ pub(crate) fn indexed_draws(spec: &JobSpec) -> Vec<(&Draw, usize)> {
     draws
 }
 
-/// Refuses a formula or a column name that has `z[3]`, if `is_indexed` says that this is the name of an indexed draw.
+/// Rejects a formula or column name that uses a draw's length as its index, such as `z[3]` for the indexed draw `z[3]`.
+/// `is_indexed` returns whether a name is that of an indexed draw.
 ///
 /// # Errors
 /// The index is out of range.
@@ -74,7 +75,8 @@ pub fn check_length_as_index(text: &str, is_indexed: &dyn Fn(&str) -> bool) -> R
     }
     let names = name_tokens(text);
     let all: HashSet<&str> = names.iter().map(String::as_str).collect();
-    // In `z[n]`, a local variable may hide the constant `n`. Each row then checks the index.
+    // Accept `z[n]` if the text also mentions `n` alone. That `n` may be a local variable that shadows the constant, so
+    // the index is checked at run time instead.
     let mut found = names.iter().filter(|name| is_indexed(name)).filter_map(|name| parts(name));
     let Some((base, length)) = found.find(|(_, length)| !all.contains(length)) else { return Ok(()) };
     let message = format!("{base}[{length}] is out of range: {base} has {length} elements, and the first is {base}[0]");
@@ -84,7 +86,8 @@ pub fn check_length_as_index(text: &str, is_indexed: &dyn Fn(&str) -> bool) -> R
 /// Applies [`check_length_as_index`] to every formula and column name of a job.
 pub(crate) fn check_lengths(spec: &JobSpec) -> Result<(), CompileError> {
     let indexed: HashSet<&str> = indexed_draws(spec).into_iter().map(|(draw, _)| draw.name.as_str()).collect();
-    // A formula around an indexed draw has the draw's name, and is refused with a message of its own.
+    // If an indexed draw is wrapped in a formula, that formula contains the draw's name and would fail this check. Skip
+    // the check, because such a draw is rejected elsewhere with a more specific message.
     if indexed.is_empty() || spec.all_draws().any(|draw| draw.formula.is_some() && indexed.contains(&*draw.name)) {
         return Ok(());
     }
@@ -93,7 +96,7 @@ pub(crate) fn check_lengths(spec: &JobSpec) -> Result<(), CompileError> {
     spec.formulas().chain(names).try_for_each(|text| check_length_as_index(text, &|name| indexed.contains(name)))
 }
 
-/// Rewords the error of a formula that takes a plain draw such as `z[3]` for an indexed one.
+/// Rewords the error of a formula that uses a draw such as `z[3]` as an indexed draw, although it is not one.
 pub(crate) fn explain_plain_draw(spec: &JobSpec, mut refused: CompileError) -> CompileError {
     let CompileError::Formula { error, .. } = &mut refused else { return refused };
     let unknown = error.message.split_once("unknown variable ").and_then(|(_, rest)| rest.split(':').next());

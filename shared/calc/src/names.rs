@@ -24,7 +24,8 @@ pub(crate) fn name_table(spec: &JobSpec) -> NameTable {
     let named = named_formulas(spec).map(|(name, _)| name);
     let windows = bound_windows(spec).chain(reads_row_number(spec).then_some(ROW_NUMBER));
     drawn.chain(named).chain(windows).for_each(|name| table.add_variable(name));
-    // Compiling the draws replaces these entries. Until then, it only matters that an element is not a tuple.
+    // `Float` is a placeholder type until the draws are compiled. Before that, it only matters that elements are
+    // scalars.
     indexed_draws(spec).into_iter().for_each(|(draw, _)| table.add_indexed(&draw.name, ColumnType::Float, None));
     for name in spec.lookups.keys() {
         // A column shadows a lookup of the same name.
@@ -52,7 +53,8 @@ pub fn add_columns(table: &mut NameTable, prefix: &str, schema: &TableSchema) {
     }
 }
 
-/// Returns the variable that `--set NAME=FORMULA` assigns: that of the column with this header, or else a new one.
+/// Returns the variable that `--set NAME=FORMULA` assigns. If a column has the header `name`, this is the column's
+/// variable; otherwise it is a new variable.
 pub fn set_variable(schema: &TableSchema, name: &str, formula: &str) -> String {
     let header = quipu_kernel::syntax::unquoted(name).unwrap_or_else(|| name.to_owned());
     let exact = schema.columns.iter().position(|column| column.name == header);

@@ -25,7 +25,7 @@ pub(crate) fn position_of(names: &[&str], wanted: &str) -> Option<usize> {
     })
 }
 
-/// Whether a key has an operator or a call, so that it is more than a name or a literal.
+/// Returns whether a sort key contains an operator or a call, in standard or alternative syntax.
 pub fn is_computation(key: &str) -> bool {
     has_operator(key) || Formula::parse(key, &FormulaLimits::CEILING).is_ok_and(|formula| formula.is_respelled())
 }

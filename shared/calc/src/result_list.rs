@@ -86,7 +86,7 @@ pub fn aggregates_in(text: &str, is_result: impl Fn(&str) -> bool) -> (Vec<Aggre
     rest.push_str(&text[end..]);
     let formula = Formula::parse_among(&rest, &FormulaLimits::CEILING, Arc::default(), &Arc::default(), &is_result);
     let mut variables = Vec::from_iter(formula.iter().flat_map(Formula::variables).cloned());
-    // As a condition, `count = 5` reads `count`.
+    // Treat assigned variables as read too, because in a condition `count = 5` is a comparison that reads `count`.
     if !rest.contains([';', ',']) {
         variables.extend(formula.iter().flat_map(Formula::assigned).cloned());
     }

@@ -1,4 +1,4 @@
-//! The identity part of a run id. It ensures that the rows of a repeated job are added to a dataset only once.
+//! The identity part of a run id, which lets a dataset recognise a repeated job and add its rows only once.
 //!
 //! A run id has 32 hexadecimal digits: 12 for the time, 4 random digits, and 16 for the identity. The identity is
 //! derived from an idempotency key, inherited by the retry of a failed job, or random. Runs with the same identity

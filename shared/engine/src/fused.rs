@@ -17,7 +17,7 @@ const SIGNATURES_MAX: usize = 4;
 /// For each column, the stride of its slice in bytes, and whether its NaNs are null.
 type SliceSignature = SmallVec<[(usize, bool); 8]>;
 
-/// The code of one plan, newest first.
+/// A plan's compiled code for each signature, newest first.
 #[derive(Default)]
 pub(super) struct FusedCache(Mutex<Vec<Arc<FusedCode>>>);
 
@@ -27,12 +27,12 @@ struct FusedCode {
     code: Option<StridedCode>,
 }
 
-/// The state of one engine.
+/// The state that an engine keeps between fused evaluations.
 #[derive(Default)]
 pub(super) struct FusedRun {
     last: Option<Arc<FusedCode>>,
     scratch: StridedScratch,
-    /// Whether the code has failed. The next rows probably have large ints too.
+    /// Whether the compiled code has failed. It is not retried: a cause such as a large int is likely to recur.
     has_failed: bool,
 }
 
@@ -80,7 +80,7 @@ fn compile(plan: &Plan, signature: &SliceSignature) -> Option<StridedCode> {
     StridedCode::new(&typed.masked(&columns, false), &formats)
 }
 
-/// Returns a plan's code, or `None` while another thread has the cache. Interpreting is faster than waiting for it.
+/// Returns a plan's code, or `None` while another thread holds the cache's lock: interpreting is faster than waiting.
 fn code_for(plan: &Plan, signature: SliceSignature) -> Option<Arc<FusedCode>> {
     let mut all = plan.fused.0.try_lock()?;
     if let Some(known) = all.iter().find(|own| own.signature == signature) {

@@ -3,7 +3,7 @@
 use super::{BinaryOperation, UnaryOperation};
 use quipu_kernel::math;
 
-/// Applies an operation to an operand's bits (booleans are 0 and 1); `None` where it fails.
+/// Applies an operation to an operand's bits (booleans are 0 and 1). Returns `None` if the operation fails.
 #[inline]
 pub fn apply_unary(operation: UnaryOperation, a: u64) -> Option<u64> {
     use UnaryOperation as U;
@@ -35,7 +35,7 @@ pub fn apply_unary(operation: UnaryOperation, a: u64) -> Option<u64> {
     })
 }
 
-/// Applies an operation to two operands' bits (booleans are 0 and 1); `None` where it fails.
+/// Applies an operation to two operands' bits (booleans are 0 and 1). Returns `None` if the operation fails.
 #[inline]
 pub fn apply_binary(operation: BinaryOperation, a: u64, b: u64) -> Option<u64> {
     use BinaryOperation as B;

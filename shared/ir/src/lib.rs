@@ -5,8 +5,8 @@
 //! operations share a register, and bindings become constants. No rewrite changes a bit of the result, and no operation
 //! that can fail is removed: a row that fails in evalexpr fails in the IR, and evalexpr then gives its error.
 //!
-//! A formula with tuples as values, or with a type that depends on the row (other than a mixed number), is [`Untyped`],
-//! with the reason.
+//! A formula cannot be lowered if it has tuples as values, or a type that depends on the row; [`Untyped`] gives the
+//! reason. The exception is a mixed number, which is an int in some rows and a float or decimal in others.
 
 #![warn(missing_docs, unnameable_types)]
 
@@ -219,7 +219,8 @@ pub enum BinaryOperation {
     Call(ExpensiveFunction),
 }
 
-/// A function that consumes fuel, a loop or an index. It may have any number of arguments.
+/// The target of a call: a function that consumes fuel, a loop, or an indexing operation. It may take any number of
+/// arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ExpensiveFunction {
     /// A WebAssembly function, by its index among the formula's custom functions.
@@ -230,15 +231,15 @@ pub enum ExpensiveFunction {
     Text(TextKernel),
     /// Any other built-in function, identified by its index in [`quipu_formula::FUNCTIONS`]. [`BodyCall`] calls it row by row.
     Body(u16),
-    /// Runs one of [`TypedFormula::loops`], and gives its number of steps.
+    /// Runs the loop at this index in [`TypedFormula::loops`], and returns the number of steps taken.
     Loop(u16),
-    /// Gives the final value of a state variable, by the indexes of the loop and of the variable. Its argument is the
-    /// loop's call.
+    /// Returns the final value of a loop's state variable. The fields are the loop's index and the variable's index.
+    /// The only argument is the result of the [`Self::Loop`] call.
     LoopState(u16, u16),
-    /// Indexes one of [`TypedFormula::elements`]. Its arguments are the row's counter, which a tuple ignores, and the
-    /// index.
+    /// Reads an element of the tuple or draw at this index in [`TypedFormula::elements`]. The arguments are the row's
+    /// counter, which only a draw uses, and the element's index.
     Element(u16),
-    /// Fails in every row that calls it, which leaves the row to the tree-walking evaluator.
+    /// Fails in every row that calls it, so that the tree-walking evaluator evaluates those rows instead.
     Defer,
 }
 
@@ -384,7 +385,7 @@ impl TypedFormula {
         self.result_scales.get(index).copied().flatten()
     }
 
-    /// Returns the loops, inner ones included. A loop comes after those within it.
+    /// Returns all loops, including nested ones. An inner loop precedes the loop that contains it.
     pub fn loops(&self) -> &[TypedLoop] {
         &self.loops
     }
@@ -444,7 +445,7 @@ impl TypedFormula {
         self.instructions.iter().any(|instruction| instruction.operation.can_fail())
     }
 
-    /// Returns whether a row can fail even if its strings are too short to exceed a limit.
+    /// Returns whether a row can fail for a reason other than a long string exceeding a limit.
     pub fn can_fail_with_short_texts(&self) -> bool {
         use TextKernel as K;
         let operation = |register: Register| self.instructions[register as usize].operation;

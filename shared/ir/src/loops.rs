@@ -11,11 +11,12 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The number of columns that depend only on the step. They hold the counter of `for`, or the node and the weight of
-/// `integrate`.
+/// The number of loop columns whose values depend on the step but not on the row. They hold the counter of `for`, or
+/// the quadrature node and weight of `integrate`.
 pub const STEP_COLUMNS: usize = 2;
 
-/// A loop. Its columns are the [`STEP_COLUMNS`], the arguments of its call, and the results of each stage.
+/// A lowered loop. Its columns are numbered in this order: the [`STEP_COLUMNS`], the arguments of the loop's call, and
+/// the results of each stage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TypedLoop {
     /// The function that the loop computes.
@@ -24,24 +25,26 @@ pub struct TypedLoop {
     pub steps: u64,
     /// The number of arguments.
     pub arguments: usize,
-    /// The number of leading arguments that are the initial state; the others are invariants. The state of `solve` is
-    /// the fields of a [`RootSearch`](super::RootSearch).
+    /// The number of state variables. The first `states` arguments are their initial values, and the other arguments
+    /// are loop invariants. For `solve`, the state variables are the fields of a [`RootSearch`](super::RootSearch).
     pub states: usize,
     /// Whether a stage reads any of the [`STEP_COLUMNS`].
     pub reads_step: bool,
     /// The stages of one step, in order.
     pub stages: Vec<LoopStage>,
-    /// The last columns. For `solve`, the function's value. Otherwise the next state, and then the condition if there
-    /// is one. A row whose condition is false ends with the state that the step began with.
+    /// The columns that the last stage writes. For `solve`, they hold the function's value. For other loops, they hold
+    /// the next state, followed by the loop condition if there is one. A row whose condition is false leaves the loop,
+    /// and keeps the state from before that step.
     pub results: Range<usize>,
 }
 
-/// A part of a loop's step. It writes the columns that follow those of the stage before it.
+/// One stage of a loop's step. Its output columns directly follow those of the previous stage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoopStage {
     /// A formula without calls, which writes a column for each result.
     Formula(Box<TypedFormula>),
-    /// A call with its arguments, and the flag of the rows that make it. It writes one column.
+    /// A call, which writes one column. The fields are the function, its arguments, and a guard that is true in the
+    /// rows that make the call.
     Call(ExpensiveFunction, Vec<LoopOperand>, LoopOperand),
 }
 
@@ -79,10 +82,10 @@ fn values_read(instructions: &[Instruction], register: Register) -> Vec<Register
     read
 }
 
-/// The instructions of a loop's step, among those of the enclosing formula.
+/// A loop's body while its instructions are still part of the enclosing formula.
 pub(super) struct LoopBody<'a> {
     pub(super) instructions: &'a [Instruction],
-    /// The registers that stand for the step's columns and the state. The body's instructions follow them.
+    /// The placeholder registers for the [`STEP_COLUMNS`] and the state variables. The body's instructions follow them.
     pub(super) parameters: Range<Register>,
     pub(super) results: &'a [Register],
 }
@@ -138,7 +141,7 @@ impl LoopBody<'_> {
         for level in earlier {
             let (calls, plain): (Vec<Register>, Vec<Register>) = level.iter().partition(|own| self.is_call(**own));
             if let Some(any) = plain.last() {
-                // A formula that only checks for failures still needs one result.
+                // Always export the last register, because a stage needs a result even if it only checks for failures.
                 let results = Vec::from_iter(plain.iter().copied().filter(|own| exported.contains(own) || own == any));
                 stages.push(self.formula(&plain, &results, &columns));
                 columns.extend(results.iter().copied().zip(count..));
@@ -187,7 +190,8 @@ impl LoopBody<'_> {
         Some(LoopStage::Call(function, arguments, taken))
     }
 
-    /// Returns the stage that computes `registers`, and reads all else from `columns`.
+    /// Builds the stage that computes `registers` and writes `results`. `columns` maps each register that is already
+    /// computed to the loop column that holds it.
     fn formula(&self, registers: &[Register], results: &[Register], columns: &HashMap<Register, usize>) -> LoopStage {
         let (mut formula, mut renamed) = (TypedFormula::default(), HashMap::<Register, Register>::new());
         let with_operands =

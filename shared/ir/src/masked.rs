@@ -11,12 +11,12 @@ use std::collections::HashMap;
 const EXACT_INT_MAX: i64 = 1 << 53;
 
 impl TypedFormula {
-    /// Returns a formula whose input i is column i. `columns` has the type of each, and whether its NaNs are null. This
-    /// formula and its [`Self::nulls`] must have neither decimals, strings nor calls.
+    /// Returns a formula for plain arrays, in which input `i` reads column `i`. `columns` gives each column's type, and
+    /// whether NaN means null in that column. `self` and its [`Self::nulls`] must have no decimals, strings or calls.
     ///
-    /// The first result is the value, which is NaN, 0 or false in a null row. A mixed number is a float, and fails if
-    /// that is inexact. A null row may fail too. With `wants_mask`, a second result marks the null rows, unless there
-    /// can be none.
+    /// The first result is the formula's value, or NaN, 0 or false in a null row. A mixed number is converted to a
+    /// float, and a row fails if its int exceeds 2^53 in magnitude. Null rows are evaluated too, and so may fail. If
+    /// `wants_mask` is true and a row can be null, a second result is true in the null rows.
     pub fn masked(&self, columns: &[(RegisterType, bool)], wants_mask: bool) -> Self {
         let mut masker = Masker { columns, formula: Self::default(), known: HashMap::new() };
         for (column, (ty, _)) in columns.iter().enumerate() {
@@ -42,7 +42,7 @@ impl TypedFormula {
     }
 }
 
-/// The formula so far. It begins with the columns, so a column's index is also its register.
+/// Builds the masked formula. The first instructions read the columns in order, so column `i` is in register `i`.
 struct Masker<'a> {
     columns: &'a [(RegisterType, bool)],
     formula: TypedFormula,
@@ -68,7 +68,8 @@ impl Masker<'_> {
 
     /// Appends the instructions of `source`, and returns its results.
     fn append(&mut self, source: &TypedFormula) -> Vec<Register> {
-        // NaN fails in a conversion, and takes the slow path of a math kernel.
+        // Replace null inputs if the formula converts a float to an int or calls a math kernel: a NaN would make the
+        // conversion fail, and send the kernel down its slow path.
         let replaces_nulls = source.instructions.iter().any(|own| {
             matches!(own.operation, Operation::Unary(U::FloatToInt | U::Math(_), _) | Operation::Binary(B::Math(_), ..))
         });
@@ -103,7 +104,7 @@ impl Masker<'_> {
             _ => {
                 let zero = self.emit(Operation::Constant(0), Int);
                 let selected = self.emit(Operation::Select(is_int, int, zero), Int);
-                // One of these sums overflows if the int is too large.
+                // Fail the row if the int's magnitude exceeds `EXACT_INT_MAX`: one of these two sums then overflows.
                 for offset in [i64::MAX - EXACT_INT_MAX, i64::MIN + EXACT_INT_MAX] {
                     let offset = self.emit(Operation::Constant(offset.cast_unsigned()), Int);
                     self.emit(Operation::Binary(B::AddInt, selected, offset), Int);

@@ -14,9 +14,9 @@ impl TypedFormula {
         })
     }
 
-    /// Returns a formula that computes `results`, and also `checked` in order to detect their failures. It reads the
-    /// registers in `given` instead of computing them. [`Input::column`] of each of its inputs is the register of this
-    /// formula whose value it takes.
+    /// Returns a formula that computes the registers in `results`. It also computes those in `checked`, to detect their
+    /// failures, and reads those in `given` as inputs. In the returned formula, [`Input::column`] is the register of
+    /// `self` that supplies the input's value.
     pub fn part(&self, results: &[Register], checked: &[Register], given: &[Register]) -> Self {
         let [mut is_needed, mut is_given] = [(); 2].map(|()| vec![false; self.instructions.len()]);
         results.iter().chain(checked).for_each(|register| is_needed[*register as usize] = true);

@@ -17,8 +17,9 @@ pub enum TextTest {
 }
 
 impl TypedFormula {
-    /// Returns a formula that reads the results of its tests as boolean columns, which are numbered from `first`, and
-    /// for each of those the text column and its test. The formula does not compute which rows are null.
+    /// Returns a formula that reads the result of each text predicate from a boolean column, numbered from `first`.
+    /// Also returns the text column and the predicate that define each boolean column. The returned formula does not
+    /// compute which rows are null.
     pub fn with_tests_as_columns(&self, first: usize) -> (Self, Vec<(usize, TextTest)>) {
         let (mut formula, mut tests) = (Self { tests: Vec::new(), nulls: None, ..self.clone() }, Vec::new());
         for input in &mut formula.inputs {

@@ -21,7 +21,7 @@ fn table(rows: Range<u64>) -> String {
 #[cfg(target_os = "linux")]
 fn bytes_read(dir: &std::path::Path, args: &[&str]) -> usize {
     use crate::support::command::DEADLINE;
-    // A shell's counts include those of its finished children.
+    // A shell's I/O counters include those of its finished children.
     let own = quipu(args);
     let mut shell = std::process::Command::new("sh");
     shell.args(["-c", &format!("timeout {} \"$@\" && cat /proc/$$/io", DEADLINE.as_secs()), "sh"]);

@@ -46,7 +46,7 @@ pub(super) struct ShardCollector<'a> {
     blocks: &'a mut Vec<CollectedBlock>,
 }
 
-/// Counts the set bits. Arrow uses the processor's instruction for that only if the build targets it.
+/// Counts the set bits. Arrow's own count uses `popcnt` only if that feature is enabled at compile time.
 #[multiversion(targets("x86_64+avx2+popcnt"))]
 pub fn count_kept(mask: &BooleanBuffer) -> usize {
     let words = UnalignedBitChunk::new(mask.values(), mask.offset(), mask.len());
@@ -149,7 +149,7 @@ impl ShardCollector<'_> {
         self.push(rows, columns);
     }
 
-    /// Appends the `kept` rows of a block, or else all. Its numeric values must already be in `spaces`.
+    /// Appends a block's `kept` rows, or all its rows for `None`. Its numeric values must already be in `spaces`.
     pub(super) fn push_block(
         &mut self,
         block: &Range<u64>,

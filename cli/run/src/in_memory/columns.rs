@@ -107,7 +107,7 @@ impl Mentions {
     /// Returns whether consecutive words of a text make up the folded `name`.
     fn has(&self, name: &str) -> bool {
         let begins_at = |start: &usize| {
-            // Most names differ in their first byte, which is found faster without a call of `memcmp`.
+            // Most names differ in their first byte, so this loop is faster than a call to `memcmp`.
             self.folded.as_bytes()[*start..].iter().zip(name.as_bytes()).all(|(a, b)| a == b)
                 && self.boundaries.binary_search(&(start + name.len())).is_ok()
         };

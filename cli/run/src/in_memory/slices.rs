@@ -27,8 +27,8 @@ use std::sync::Arc;
 
 /// The number of rows that are evaluated together. A few columns of this length fit in the L2 cache.
 const CHUNK_ROWS: u64 = 4 * BLOCK_ROWS;
-/// From this many rows in the table, compiling a formula takes less time than it saves in one job, and a
-/// column exceeds the L2 cache.
+/// The minimum row count of a long table. At this size, compiling a formula pays off within one job, and a column
+/// exceeds the L2 cache.
 const LONG_ROWS_MIN: u64 = 200_000;
 
 /// What one shard keeps for one step.
@@ -43,11 +43,11 @@ struct StepState {
     is_tested: bool,
     /// Whether a formula other than the condition needs to know which NaNs stand for null.
     needs_nulls: bool,
-    /// Whether an inexact condition needs to know that.
+    /// Whether the condition needs to know which NaNs stand for null, unless it is exact (see `is_exact`).
     decides_by_nulls: bool,
     /// For a condition whose compiled code looks for nulls, the columns in which NaN is null. Otherwise empty.
     nan_is_null: Vec<bool>,
-    /// Whether that code has computed the current rows, and they have no other nulls.
+    /// Whether the condition's compiled code has handled all nulls of the current rows, which must all be NaNs.
     is_exact: bool,
     /// The current rows of a column or a window function.
     array: Option<ArrayRef>,
@@ -132,7 +132,8 @@ impl SliceRun<'_> {
         Some(states)
     }
 
-    /// Returns in which of the condition's columns NaN is null, if that matters and they are all columns of the table.
+    /// Returns, for each column that the condition reads, whether NaN stands for null. Returns `None` if no such null
+    /// affects the condition, or if it reads a step that is not a table column.
     fn nan_columns(&self, reads: &[usize], states: &[StepState]) -> Option<Vec<bool>> {
         let flag = |read: &usize| {
             let SliceStep::Column { index, .. } = self.plan.steps[*read] else { return None };
@@ -156,7 +157,7 @@ impl SliceRun<'_> {
         if let ShardValues::Sums(calls) = self.scan_named(name)? { calls.get(*call) } else { None }
     }
 
-    /// Runs all steps but an exact condition as if no value were null. Returns the values of the boolean steps.
+    /// Runs all steps, and returns the values of the boolean ones. Only an exact condition takes nulls into account.
     fn evaluate(
         &self,
         rows: &Range<u64>,

@@ -5,7 +5,7 @@
 use quipu_calc::prefetch::LINE_BYTES;
 use std::marker::PhantomData;
 
-/// Makes non-temporal stores. Dropping it completes them.
+/// Issues non-temporal stores, and a store fence when it is dropped.
 #[derive(Default)]
 pub struct UncachedStores<'a>(PhantomData<*mut &'a mut u8>);
 

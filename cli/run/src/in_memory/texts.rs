@@ -98,7 +98,7 @@ impl<O: OffsetSizeTrait> TextColumn for GenericStringArray<O> {
     }
 }
 
-/// Does [`TextColumn::mark_equal`] for the leading rows, and returns their number. It stops near the end of `bytes`.
+/// The fast path of [`TextColumn::mark_equal`]. Stops near the end of `bytes`, and returns the number of rows marked.
 #[multiversion(targets("x86_64+avx2"))]
 fn mark_equal_in_batches<O: OffsetSizeTrait>(bytes: &[u8], offsets: &[O], constant: &[u8], flags: &mut [u8]) -> usize {
     // The lengths and the last eight bytes are compared without a branch.

@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The most memory for the groups of a scan. More groups are faster on a cluster, which scans partitions in parallel.
+/// The memory limit for the groups of a scan. Above it, the job runs faster on a cluster, which scans partitions in
+/// parallel.
 const SCAN_BYTES_MAX: u64 = 16 << 20;
 /// How long a shard polls for its turn before it sleeps. A simple scan takes less time than waking a thread.
 const SPIN: Duration = Duration::from_micros(100);

@@ -59,7 +59,7 @@ pub struct Admission {
     pub data_zones: Arc<super::data_zones::DataZones>,
     /// In an embedded cluster with a memory limit, the memory for rows that wait for their client's sort.
     pub unsorted_bytes_max: Option<u64>,
-    /// If all workers are in this process, the memory for a job's text between its reading and its shards.
+    /// The memory limit for text that a job has read but not yet parsed. Set only if all workers are in this process.
     pub scan_bytes_max: Option<u64>,
 }
 

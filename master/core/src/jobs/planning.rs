@@ -7,8 +7,8 @@
 //!                          active
 //! ```
 //! Each step is recorded with the spec so far, so a new leader continues with the same files. The submitted spec is
-//! kept too, and a retry starts from it. A pass is a job of its own, because it may have any stage and take several
-//! passes.
+//! kept too, and a retry starts from it. Each totals pass runs as a separate job, because it may need any kind of stage
+//! and may read its rows several times.
 
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::admission::{Admission, AdmittedJob};

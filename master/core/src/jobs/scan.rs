@@ -1,7 +1,8 @@
 //! Schedules an embedded job over local text files, whose master and worker share one [`TextScan`] instead of an index.
 //!
-//! Rows must come out in order, so the master reads a little ahead of their leases. Reductions merge in any order and
-//! need long shards, so they lease tickets ([`BlockOrder::Interleaved`]), and the executors read.
+//! If the job outputs rows, they must stay in order, so the master reads slightly ahead of the leases. Reductions merge
+//! in any order and need long shards, so they lease tickets ([`BlockOrder::Interleaved`]), and the executors advance
+//! the scan.
 
 use super::admission::{Admission, AdmittedJob};
 use super::sizing::SHARD_BYTES_TARGET;
@@ -21,7 +22,7 @@ use std::sync::Arc;
 pub(crate) const TICKET_ROWS: u64 = 1 << 48;
 /// The bytes that are read before the first lease. A smaller table needs no tickets.
 const HEAD_BYTES: u64 = 256 << 10;
-/// The number of steps of reading ahead that fit into a scan's memory. A lease may cover two.
+/// The number of read-ahead steps that fit into a scan's memory. One lease may span two steps.
 const KEPT_STEPS: u64 = 12;
 
 pub(crate) struct JobScan {
@@ -88,7 +89,7 @@ impl JobScan {
         if pass == 0 { self.leases.lock().order } else { Some(BlockOrder::Fixed) }
     }
 
-    /// Sets the view's total of rows if the scan has ended, and otherwise extrapolates it.
+    /// Sets the view's row count if the scan is complete, or an extrapolated estimate while the scan is running.
     pub(crate) fn show_rows(&self, view: &mut JobView) {
         let progress @ ScanProgress { rows, bytes, is_complete, .. } = self.text.progress();
         let estimate = || (rows as f64 / bytes as f64 * self.table_bytes as f64) as u64;
@@ -104,9 +105,9 @@ impl JobScan {
         }
     }
 
-    /// Adapts the job's submission to the scheduler.
+    /// Adjusts `plan` and `done` for the scan before they are submitted to the scheduler.
     pub(crate) fn schedule(&self, plan: &mut JobPlan, done: &mut Done, pass: u8) {
-        // The text of a waiting shard is in memory, and a row group is long.
+        // Do not prefetch shards of whole row groups: they are large, and a waiting shard's text stays in memory.
         plan.prefetches &= self.reduces || plan.granule == BLOCK_ROWS;
         if self.order(pass) != Some(BlockOrder::Interleaved) {
             return;

@@ -183,7 +183,7 @@ impl JobOpener {
         let total = if checks_total { total.map(str::to_owned) } else { None };
         let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
         self.admission.get().check_files(input)?;
-        // A client in this process has opened the files whose rows it has counted, so their status is enough.
+        // A client in this process has already opened these files to count their rows, so a `stat` call is enough.
         let are_readable = self.admission.get().dirs == SharedDirs::Any
             && matches!(input, TableInput::Dataset(dataset) if dataset.parts.iter().all(|part| part.counted.is_some()));
         let files = input.shared_files_mut();

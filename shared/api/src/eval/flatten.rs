@@ -72,7 +72,7 @@ impl<'a> ValueReader<'a> {
         Self { types, symbols, decimals: OnceCell::new(), declared: OnceCell::new(), spare_work }
     }
 
-    /// Reads variables for formulas that are not known.
+    /// Parses every variable in `json`, for callers that do not know which formulas will read them.
     pub(super) fn all_variables(json: &str) -> Result<Variables, EvalRequestError> {
         ValueReader::new(&BTreeMap::new(), &SymbolPolicy::default(), 1)
             .unpruned(json, &Mentions::new(&[]))

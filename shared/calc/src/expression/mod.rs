@@ -210,8 +210,8 @@ impl Expression {
         self.inner.plan.formula().notes(&self.inner.symbols)
     }
 
-    /// Returns the reason why the formula falls back to row-by-row evaluation on evalexpr, if it does: it uses text or
-    /// tuples, calls a user-defined function, or has a type that depends on the row.
+    /// Returns the reason why the formula falls back to row-by-row evaluation on evalexpr, if it does. For example, it
+    /// may have tuples as values, or a type that depends on the row.
     pub fn slow_because(&self) -> Option<String> {
         self.inner.plan.facts().because
     }

@@ -8,8 +8,8 @@ use quipu_spec::job::{ColumnType, Scalar};
 
 /// A single-threaded evaluator of rows.
 ///
-/// Arithmetic and comparisons, also of strings and decimals, reuse its buffers and do not allocate. Formulas with tuples
-/// as values, loops or custom functions run on evalexpr.
+/// Arithmetic and comparisons, including those of strings and decimals, reuse the evaluator's buffers and do not
+/// allocate. Formulas with tuples as values, loops or user-defined functions run on evalexpr.
 pub struct RowEvaluator {
     expression: Expression,
     registers: RowRegisters,
@@ -66,8 +66,9 @@ impl RowEvaluator {
         }
     }
 
-    /// Evaluates the row on evalexpr. No column is fetched twice: the program's first `stored` reads are in the registers,
-    /// and `rejected` is a column whose value the program did not take.
+    /// Evaluates the row on evalexpr, without fetching any column twice. The first `stored` columns that the typed
+    /// program reads are already in the registers. `rejected` is a column and its fetched value, which that program
+    /// refused.
     fn walk<'v>(
         &mut self,
         stored: usize,
@@ -98,7 +99,8 @@ impl RowEvaluator {
         Ok(value.unwrap_or(Scalar::Empty))
     }
 
-    /// Evaluates the failed row again on evalexpr to obtain its error, or its value if the program `defers` rows.
+    /// Re-evaluates on evalexpr a row that failed in the typed program, to obtain its error. If `defers` is true, the
+    /// row may succeed on evalexpr, and its value is then returned.
     #[cold]
     fn explain(&mut self, reads: usize, defers: bool) -> Result<Scalar, FormulaError> {
         match self.walk(reads, None, &mut |_, _| Ok(ValueRef::Null)) {

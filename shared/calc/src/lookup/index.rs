@@ -166,7 +166,7 @@ impl LookupIndex {
         }
     }
 
-    /// Returns whether the index has the aliases that a job needs.
+    /// Returns whether the index has the key aliases that a job needs.
     pub(super) fn fits_keys(&self, needs: &IndexNeeds) -> bool {
         needs.aliased.as_ref().is_none_or(|aliased| *aliased == self.aliased)
     }

@@ -58,11 +58,11 @@ pub struct LoadedLookup {
     /// If the lookup holds the values of window functions, the errors of the rows whose window arguments failed, in row
     /// order.
     pub(crate) failures: Arc<[RowError]>,
-    /// The values of window functions, which take the place of the table and its index.
+    /// The values of window functions. If set, shards read these instead of a table and its index.
     pub(crate) window_values: Option<Arc<WindowValues>>,
 }
 
-/// Reads a lookup's table, and charges the given memory for it.
+/// A callback that reads a lookup's table, and charges its allocations to the given run memory.
 type ReadTable<'a, T> = &'a dyn Fn(Source, &Arc<RunMemory>) -> Result<T, StepError>;
 
 /// A cached index. It is charged to the run memory, evicted when other runs need that memory, and rebuilt on demand.

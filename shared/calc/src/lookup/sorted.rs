@@ -13,7 +13,7 @@ use quipu_spec::lookup::LookupJoin;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Cached columns by their index. Like an index, they are evicted when other runs need the memory.
+/// A cache of numeric columns, keyed by column index. Unused columns are evicted when other runs need the memory.
 #[derive(Debug, Default)]
 pub(super) struct KeptColumns(Mutex<BTreeMap<usize, Arc<EmpiricalValues>>>);
 

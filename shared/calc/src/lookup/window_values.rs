@@ -1,15 +1,15 @@
-//! The values of window functions for a shard's rows, which are found by row number and need no index.
+//! The values of window functions for a shard's rows. They are addressed by row number, so no key index is needed.
 
 use quipu_spec::block::{Column, RowState, Values};
 
-/// The values of the calls of one scan.
+/// The results of the window function calls that one scan computed.
 #[derive(Debug)]
 pub struct WindowValues {
-    /// The first row in `positions`, counted from 0.
+    /// The input row that `positions[0]` describes, counted from 0.
     pub first_row: u64,
     /// For each row, the index of its values in `calls`; 0 if it has none.
     pub positions: Vec<u32>,
-    /// The values of each call. The first value is null.
+    /// The results of each window function call. Index 0 holds a null, which rows without a result refer to.
     pub calls: Vec<Values>,
     /// Whether every row in `positions` has values, and none of them is null.
     pub is_complete: bool,
@@ -26,7 +26,8 @@ impl WindowValues {
         (size_of_val(&*self.positions) + self.calls.iter().map(bytes).sum::<usize>()) as u64
     }
 
-    /// Fills `out` with a call's values for the block that begins at `first_row`, or for its rows at `offsets`.
+    /// Fills `out` with the results of window call `call` for the block that begins at `first_row`. If `offsets` is
+    /// set, only the rows at those offsets in the block are included.
     pub(crate) fn fill(&self, call: usize, first_row: u64, offsets: Option<&[u32]>, out: &mut Values) {
         let (values, first) = (&self.calls[call], first_row.wrapping_sub(self.first_row) as usize);
         if self.is_complete

@@ -100,7 +100,7 @@ impl OpenFile {
 }
 
 impl JobProgram {
-    /// Releases the table that shards have opened, so that the program can run on another with the same schema.
+    /// Closes the input table, so that the program can run on another table with the same schema.
     #[doc(hidden)]
     pub fn close_table(&mut self) {
         self.file = OpenFile::default();
@@ -132,7 +132,7 @@ pub(super) struct ColumnarRows<'a> {
     renderer: ColumnsRenderer,
     /// The writer of columnar output; `None` for text output.
     writer: Option<ChargedWriter>,
-    /// If set, takes the place of `writer`.
+    /// If set, the rows go to this sink as record batches, and `writer` is `None`.
     unencoded: Option<UnencodedOutput<'a>>,
     keyed: Option<KeyedRows>,
     null_values: Vec<NullValue>,

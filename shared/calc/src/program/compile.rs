@@ -129,7 +129,7 @@ pub struct JobProgram {
     /// The steps that turn a sample's generated columns into its final draws, in execution order. Each comes with the
     /// index of the column that it replaces.
     pub(super) draw_steps: Vec<(usize, DrawStep)>,
-    /// The columns of the empirical distributions, whose values each shard binds.
+    /// The lookup columns that empirical distributions draw from. Their values are bound when a shard starts.
     pub(super) empirical: Vec<Arc<EmpiricalColumn>>,
     /// Warnings about the draws.
     pub(super) draw_notes: Vec<String>,

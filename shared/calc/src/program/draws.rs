@@ -86,7 +86,8 @@ struct RowConversion {
 }
 
 impl RowConversion {
-    /// Returns `varying` with the positional parameters in place of the named ones, and the rows that fail to convert.
+    /// Converts the named parameters of each valid row. `varying` holds the values of the non-constant parameters.
+    /// Returns the positional parameters for the sampler, and the offset and error of each row that fails to convert.
     fn apply(&self, varying: &[Values], states: &[RowState]) -> (Vec<Values>, Vec<(usize, String)>) {
         let indexes = Vec::from_iter((0..self.constants.len()).filter(|index| self.constants[*index].is_none()));
         let mut given = Vec::from_iter(self.constants.iter().map(|value| value.clone().unwrap_or(Scalar::Empty)));
@@ -245,8 +246,8 @@ impl ParsedDraw {
         Ok(DependentDraw { label: self.label.clone(), sampler, plans, named, notes })
     }
 
-    /// Converts named parameters in place if they are constant. Otherwise marks them all as varying, and returns their
-    /// conversion.
+    /// Converts the named parameters to positional ones in place, if all are constant. Otherwise sets their entries in
+    /// `constants` to `None`, and returns the conversion to apply to each row.
     fn convert_names(&self, constants: &mut [Option<Scalar>]) -> Result<Option<RowConversion>, CompileError> {
         let DependentDistribution { family, names, .. } = &self.dependent;
         if names.is_empty() {

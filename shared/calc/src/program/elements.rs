@@ -1,4 +1,4 @@
-//! Compiles the indexed draws of a job, and gives its formulas their elements.
+//! Compiles a job's indexed draws, and makes the elements of each draw available to the job's formulas.
 
 use super::compile::refuse;
 use super::draws::{ParameterParser, ParameterScope};
@@ -12,7 +12,7 @@ use quipu_spec::job::{Correlation, Draw};
 use std::sync::Arc;
 
 impl JobProgram {
-    /// Returns `draws` with the parameters of the indexed ones evaluated, and records their warnings.
+    /// Returns `draws` with the parameters of each indexed draw constant-folded. Adds any warnings to `draw_notes`.
     pub(super) fn with_fixed_elements(
         &mut self,
         draws: &[Draw],
@@ -74,8 +74,8 @@ impl JobProgram {
         indexed_draws(self.spec()).into_iter().map(|(draw, count)| (draw.name.as_str(), count)).collect()
     }
 
-    /// Lets the formulas that are parsed from now on read the elements of the indexed draws of `source`, and
-    /// records its empirical distributions.
+    /// Declares the indexed draws of `source`, so that formulas that are parsed later can read their elements. Also
+    /// records the source's empirical distributions.
     pub(super) fn take_elements(&mut self, source: &SampleSource) {
         self.empirical.extend(source.empirical_columns());
         let elements = source.elements();
@@ -86,7 +86,7 @@ impl JobProgram {
         }
     }
 
-    /// Does [`Self::take_elements`] for the draws beside the rows of a table.
+    /// Calls [`Self::take_elements`] for the per-row draws of a `map` job, if any draw is indexed.
     pub(super) fn take_row_elements(&mut self) -> Result<(), CompileError> {
         let spec = Arc::clone(&self.spec);
         let (Some(drawn), false) = (&spec.draws, self.element_counts().is_empty()) else { return Ok(()) };

@@ -1,8 +1,8 @@
 //! Adds error bars to a sample's aggregates, before its results are computed from them.
 //!
-//! For independent rows, they follow from hidden aggregates, such as the count and the standard deviation of a mean. With
-//! replicates, the replicate is a hidden last group key, and each row is also added to a pooled group, which sorts last. The
-//! pooled group has the estimates, and the others give their errors.
+//! For independent rows, error bars are computed from hidden aggregates, such as a mean's count and standard deviation.
+//! With replicates, the replicate number is a hidden last group key, and each row is also added to a pooled group,
+//! which sorts last. Estimates come from the pooled group, and their errors from the spread between the replicates.
 
 use super::compile::refuse;
 use super::results::ResultShape;
@@ -22,7 +22,8 @@ use quipu_spec::job::{
     ColumnType, INDEX_COLUMNS, JobKind, QuantileMethod, Reduction, SampleMethod, Scalar, error_columns,
 };
 
-/// With fewer successes or failures, the replicates of a probability are too far from normal for Student's interval.
+/// The minimum number of successes, and of failures, at which a probability's error bar is computed from replicates.
+/// Below it, the replicates are too far from normally distributed for Student's t-interval.
 const HITS_MIN: f64 = 100.0;
 
 /// How the error bar of a column is computed. The fields are the columns of hidden aggregates.
@@ -46,7 +47,7 @@ enum Estimator {
         count: usize,
         neighbours: [usize; 2],
     },
-    /// A formula over the columns `sources`, or a number of successes. Its error is unknown if all replicates agree.
+    /// A formula over the columns `sources`, or a sum of booleans. It has no error bar if all replicates are equal.
     Derived {
         sources: Vec<usize>,
     },
@@ -63,16 +64,16 @@ pub(super) struct ErrorPlan {
     keys: usize,
     /// The name, column and estimator of each value that has an error bar.
     bars: Vec<(String, usize, Estimator)>,
-    /// The number of hidden aggregates, which follow the others.
+    /// The number of hidden aggregates. Their columns come after those of the job's own aggregates.
     pub(super) hidden: usize,
     replicates: Option<Replicates>,
     /// Whether the draws are `latin` or `sobol`.
     is_stratified: bool,
     /// The maximum number of rows in a group that have the same draws.
     repeats: f64,
-    /// The sums and counts, which are scaled from a replicate to the whole sample.
+    /// The columns of sums and counts. A replicate's values in them are scaled up to estimate the whole sample's.
     sums: Vec<usize>,
-    /// Whether the aggregates are the sums of Sobol indices, which are divided by the last of them.
+    /// Whether the aggregates are Sobol sums. Dividing a sum by the last aggregate, the variance sum, gives its index.
     has_indices: bool,
     /// The result formulas that are evaluated for each replicate.
     formulas: ResultShape,
@@ -86,7 +87,7 @@ fn is_regular(reduction: &Reduction, ty: ColumnType) -> bool {
         R::Count => true,
         R::Sum => !matches!(ty, ColumnType::Decimal(_)),
         R::Min | R::Max | R::First | R::Last | R::Product | R::QuantileEstimate { .. } => false,
-        // The ends of a shortest interval converge only as the cube root of the rows.
+        // The endpoints of a shortest interval are not asymptotically normal: they converge only at the rate n^(-1/3).
         R::Interval { .. } => false,
         _ if reduction.as_quantile().is_some_and(|(p, _)| p == 0.0 || p == 1.0) => false,
         _ => result_type(reduction, ty) == ColumnType::Float,
@@ -162,7 +163,8 @@ impl ErrorPlan {
         }
     }
 
-    /// Chooses the estimator for `result`, whose values have the type `ty`, and adds the aggregates that `all` lacks for it.
+    /// Chooses the estimator for `result`, which reduces values of type `ty`. Adds the hidden aggregates that the
+    /// estimator needs to `all`, unless they are already there.
     fn estimator(&self, result: &NamedResult, ty: ColumnType, all: &mut Vec<NamedResult>) -> Estimator {
         let mut column_of = |reduction: Reduction| {
             let known = all.iter().position(|own| own.column == result.column && own.reduction == reduction);
@@ -200,22 +202,24 @@ impl ErrorPlan {
         self.bars.iter().flat_map(|(name, ..)| error_columns(name))
     }
 
-    /// Returns the values of the added columns for one group. `cell` gives the group's columns, and `replicates` has the
-    /// values of its replicates for each column.
+    /// Returns the values of the error columns for one group. `cell(column)` is the group's value in a column, and
+    /// `replicates[column]` holds that column's value in each replicate.
     pub(super) fn cells(&self, cell: &dyn Fn(usize) -> Scalar, replicates: &[Vec<f64>]) -> Vec<Scalar> {
         let number = |column: usize| number_of(&cell(column));
-        // The probabilities whose replicates do not give their error. They precede the formulas that read them.
+        // The columns of probabilities whose error cannot be estimated from replicates. A formula that reads one gets
+        // no error bar. One pass suffices, because `bars` lists aggregates before formulas.
         let mut rare = Vec::new();
         let mut bar =
             |index: usize| {
                 let (_, column, ref estimator) = self.bars[index];
                 let value = number(column)?;
-                // An estimate that is missing in a replicate has no error bar, because the others are a biased selection.
+                // Use the replicates only if every one has an estimate, because a subset of them would be biased.
                 let is_complete = |own: &&Vec<f64>| self.replicates.is_some_and(|all| all.count() == own.len() as u64);
                 let estimates = replicates.get(column).filter(is_complete);
                 let is_representable = |bar: &ErrorBar| !has_underflow(value, bar.stderr);
                 let replicated = || Some(ErrorBar::from_replicates(value, estimates?)).filter(is_representable);
-                // The replicates may all have the same number of successes by chance, which is not a zero error.
+                // All replicates may have the same number of successes by chance, so equal values do not imply zero
+                // error.
                 let varies = estimates.is_some_and(|all| all.iter().any(|own| *own != all[0]));
                 match *estimator {
                     Estimator::Mean { count, stddev } => {
@@ -246,8 +250,8 @@ impl ErrorPlan {
         (0..self.bars.len()).flat_map(|index| bar(index).map_or([const { Scalar::Empty }; 3], cells)).collect()
     }
 
-    /// Adds the error columns to the next block of groups, and removes the groups of single replicates. `pending` carries
-    /// their estimates from one block to the next.
+    /// Adds the error columns to the next block of groups, and keeps only the pooled groups. `pending` holds the
+    /// estimates of replicates whose pooled group is in a later block.
     pub(super) fn apply(&self, mut block: Block, pending: &mut Vec<Vec<f64>>) -> Result<Block, ReduceError> {
         let width = block.columns.len() - usize::from(self.replicates.is_some());
         let is_pooled = match self.replicates {
@@ -320,7 +324,7 @@ pub(super) fn replicate_key() -> (String, ColumnType) {
     ("(replicate)".into(), ColumnType::Int)
 }
 
-/// Returns the values of the replicate key with which each row of a block is added: its own replicate, and the pool.
+/// Returns two columns of replicate keys for a block: each row's replicate number, and the key of the pooled group.
 pub(super) fn replicate_keys(replicates: Replicates, block: &Block) -> [Column; 2] {
     let mut numbers = Vec::with_capacity(block.len);
     replicates

@@ -109,7 +109,7 @@ impl Filter {
         Self { steps, rest, texts, text_bytes_max: text_bytes_max.unwrap_or(0) }
     }
 
-    /// Returns columns of a block in which a null rejects its row without an error.
+    /// Returns block columns that must not be null: the filter drops a row with a null in one, and raises no error.
     pub(super) fn required_columns(&self) -> Vec<usize> {
         let steps = if matches!(self.rest, Rest::Nothing) { &self.steps[..] } else { &[] };
         let reads = steps.iter().filter_map(|step| step.plan.vectorised()).flat_map(|typed| typed.reads());

@@ -108,12 +108,13 @@ impl FormulaProgram {
         symbols.variables.extend(context.types.iter().map(|(name, ty)| (name.clone(), Some(*ty))));
         let notes = formula.notes_with_unknown_variables(&symbols);
         let required = context.must_be.filter(|wanted| formula.always_gives(&symbols, *wanted));
-        // The plan does not know the declared lists.
+        // Fall back to the type checker, because the plan is built without the types of the declared lists.
         let result_type = plan.value_type().one().or_else(|| formula.value_type(&symbols).one()).or(required);
         Ok(Self { result_type, plan, columns, notes })
     }
 
-    /// Returns the type of all values. Ints among floats or decimals count as the type that `must_be` names.
+    /// Returns the result type, or `None` if it depends on the row. A formula that mixes ints with floats or decimals
+    /// has the float or decimal type if `must_be` requires that type.
     pub fn result_type(&self) -> Option<ColumnType> {
         self.result_type
     }

@@ -93,7 +93,7 @@ impl<'a> FormulaRun<'a> {
         })
     }
 
-    /// Creates the engines of the stages, and lets them hoist terms over `grid`.
+    /// Creates the engines of all stages, and connects them to `grid` so that they can hoist subexpressions.
     pub(super) fn use_grid(&mut self, grid: &ShardGrid<'_>) -> Result<(), StepError> {
         let connected = |plan, reads| -> Result<_, StepError> {
             let mut engine = Engine::new(plan).for_run(self.memory, self.control)?;
@@ -117,7 +117,8 @@ impl<'a> FormulaRun<'a> {
         self.summed = formulas.iter().copied().filter(|formula| !self.set.is_read(*formula)).collect();
     }
 
-    /// Returns the engine that does all the work of the set, if there is one and its only result is that of `formula`.
+    /// Returns the engine of `formula`, if that engine has no other result and nothing else in the set needs
+    /// evaluating.
     pub(super) fn only_engine(&mut self, formula: usize) -> Option<&mut Engine> {
         let set = self.set;
         let at = set.stages.iter().position(|stage| stage.formulas.contains(&formula))?;

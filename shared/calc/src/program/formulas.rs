@@ -22,7 +22,7 @@ use std::sync::Arc;
 const JOINED_OPERATIONS_MAX: usize = 400;
 /// The maximum number of formulas in a joined program. Each formula may occupy a register until the program ends.
 const JOINED_FORMULAS_MAX: usize = 100;
-/// The maximum number of loops that are checked for hidden variables. Each check visits all formulas.
+/// The maximum number of loops that are checked for shadowed variables. Each check visits all formulas.
 const LOOPS_NOTED_MAX: usize = 100;
 
 /// The formulas of a job in topological order: each formula comes after the formulas that it reads.
@@ -322,8 +322,8 @@ impl FormulaSet {
         FormulaFacts { result_type: None, cost_ns: self.cost_ns(), instructions: Some(lines), because: None }
     }
 
-    /// Returns a warning if one of the names that a loop in the formula `owner` reads is a formula that depends on the
-    /// name that the loop's `variable` hides.
+    /// Returns a warning if a loop reads a named formula that depends on an outer variable that the loop's `variable`
+    /// shadows. `owner` is the formula that contains the loop, and `read` holds the names that the loop reads.
     fn hidden_variable_note(&self, owner: Option<&str>, variable: &str, read: &[&str]) -> Option<String> {
         let mut dependent = HashSet::from([variable]);
         for SetFormula { name, plan, .. } in self.formulas.iter().take_while(|own| own.name.as_deref() != owner) {

@@ -1,4 +1,5 @@
-//! Connects the engines of a shard to the grid of its sweep, so that they hoist terms and can do without blocks of inputs.
+//! Connects a shard's engines to the grid of its sweep. The engines can then hoist terms (subexpressions) out of the
+//! row loop, and evaluate rows without generating the input columns.
 
 use super::formulas::PlanReads;
 use super::sheet::ValueSource;
@@ -14,7 +15,7 @@ use quipu_spec::block::{Block, Values};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The hoisted terms of a shard take at most this many bytes, and at most this fraction of the worker's memory.
+/// The memory limit for a shard's hoisted terms. They are also limited to 1 / `MEMORY_DIVISOR` of the memory budget.
 const TERM_BYTES_MAX: u64 = 32 << 20;
 const MEMORY_DIVISOR: u64 = 32;
 
@@ -35,7 +36,7 @@ impl<'a> ShardGrid<'a> {
         Some(Self { sweep, axes, budget: memory.budget().part("hoisted terms", bytes) })
     }
 
-    /// Lets `engine`, whose plan reads `reads`, hoist terms.
+    /// Tells `engine` which of its input columns, listed in `reads`, are axes of the grid, so that it can hoist terms.
     pub(super) fn connect(&self, engine: &mut Engine, reads: &PlanReads) {
         let axis = |source: &ValueSource| match *source {
             ValueSource::Input(column) => self.axes[column],
@@ -51,8 +52,8 @@ impl<'a> ShardGrid<'a> {
     }
 }
 
-/// Reduces the values of `engine` over `rows` without generating their inputs, up to the first block that needs them.
-/// `after_block` accounts for the reducers' memory. Returns the first row that is left.
+/// Reduces the values of `engine` over `rows` without generating input columns, until a block needs those columns.
+/// `after_block` charges the reducers' memory. Returns the first row that was not reduced.
 pub(super) fn reduce_without_inputs(
     engine: &mut Engine,
     reducers: &mut ReducerSet,

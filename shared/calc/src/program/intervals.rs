@@ -12,7 +12,7 @@ use quipu_spec::job::Scalar;
 use quipu_table::columnar::{ColumnBounds, RowPredicate};
 use std::cmp::Ordering;
 
-/// Maximum number of columns whose nulls are evaluated separately. Each one doubles the cost.
+/// The maximum number of columns whose null and non-null rows are evaluated separately. Each column doubles the cost.
 const SPLIT_COLUMNS_MAX: usize = 3;
 
 /// The least and the greatest value of a register, or `None` if they are unknown. A float may also be NaN. In rows with
@@ -23,7 +23,7 @@ type Interval = Option<[Scalar; 2]>;
 #[derive(Debug)]
 pub(super) struct IntervalPredicate {
     typed: TypedFormula,
-    /// The columns whose statistics apply.
+    /// The columns that the conjunct reads and that have usable statistics.
     columns: Vec<usize>,
     /// The columns whose null and non-null rows are evaluated separately.
     split: Vec<usize>,
@@ -49,8 +49,8 @@ impl RowPredicate for IntervalPredicate {
     }
 
     fn excludes(&self, bounds: &[ColumnBounds]) -> bool {
-        // Three-valued logic reads a null flag several times, so it is precise only if the flag is known. Each case
-        // makes another subset of the columns null.
+        // Three-valued logic reads a null flag several times, so its intervals are tight only if the flag is known.
+        // Evaluate one case for each subset of the `split` columns, assuming that this subset is null.
         (0..1 << self.split.len()).all(|case: u32| {
             let state_of = |column: usize| {
                 let position = self.columns.iter().position(|own| *own == column);
@@ -132,13 +132,13 @@ fn constant(typed: &TypedFormula, bits: u64, ty: RegisterType) -> Option<Scalar>
     })
 }
 
-/// Applies an operation to both ends of an interval, if it never decreases in between.
+/// Applies `operation` to both ends of an interval. Returns `None` unless it is known to be non-decreasing there.
 fn monotonic(operation: UnaryOperation, ends: &[Scalar; 2]) -> Interval {
     let [Scalar::Int(least), Scalar::Int(greatest)] = *ends else { return None };
     match operation {
         UnaryOperation::IntToFloat => Some([least, greatest].map(|end| Scalar::Float(end as f64))),
         UnaryOperation::IntToDecimal => Some([least, greatest].map(|end| Scalar::Decimal(end.into()))),
-        // Clocks in other time zones are sometimes set back.
+        // Date functions in a local time zone are excluded: they are not monotonic, because clocks can be set back.
         UnaryOperation::Date(precision @ (Precision::Day | Precision::Microsecond), function) => {
             let year = |end| DateFunction::Field(DateField::Year).apply(precision, end);
             match function {
@@ -167,7 +167,7 @@ fn logical(operation: BinaryOperation, a: &Interval, b: &Interval) -> Option<boo
         B::EqualBoolean => compared(Comparison::Equal),
         B::NotEqualBoolean => compared(Comparison::NotEqual),
         B::CompareInt(comparison) | B::CompareDecimal(comparison) => compared(comparison),
-        // Statistics ignore NaN, so the result must also hold for it.
+        // Statistics ignore NaN, so the result is valid only if a comparison with NaN gives the same result.
         B::CompareFloat(comparison) | B::CompareMixed(comparison) => {
             compared(comparison).filter(|holds| *holds == comparison.holds(None))
         }
@@ -175,7 +175,7 @@ fn logical(operation: BinaryOperation, a: &Interval, b: &Interval) -> Option<boo
     }
 }
 
-/// Returns the result of a comparison, if it is the same for all orders from `least` to `greatest`.
+/// Returns the result of `comparison`, if it is the same for every `Ordering` from `least` to `greatest`.
 fn uniform(comparison: Comparison, least: Ordering, greatest: Ordering) -> Option<bool> {
     let middle = if least == greatest { least } else { Ordering::Equal };
     let results = [least, middle, greatest].map(|order| comparison.holds(Some(order)));

@@ -56,8 +56,8 @@ impl ShardText {
         }
     }
 
-    /// Reserves capacity for `blocks` blocks like the only one so far, so that a growing output is not copied. Appending
-    /// charges the bytes as they are used.
+    /// Reserves capacity for `blocks` more blocks of the first block's size, to avoid reallocation. Call it after the
+    /// first block. The reserved bytes are charged only when they are written.
     pub(super) fn reserve_blocks(&mut self, blocks: u64) {
         let more = (self.text.len() as u64).saturating_mul(blocks).min(CAPACITY_BYTES_MAX);
         self.text.reserve_exact(more as usize);

@@ -48,7 +48,7 @@ impl JobProgram {
             return None;
         }
         let condition = self.formulas.as_ref()?.first_condition()?;
-        // A binding with a column's name replaces its nulls, by a value that the statistics do not cover.
+        // Ignore a column's statistics if a binding replaces its nulls, because the replacement may lie outside them.
         let has_statistics = |column: usize| {
             let (name, ty) = &self.variables[column];
             schema.columns.get(column).is_some_and(|own| own.ty == *ty)

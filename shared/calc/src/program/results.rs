@@ -38,7 +38,8 @@ pub struct ResultShape {
     /// The number of group keys.
     keys: usize,
     errors: Option<Box<ErrorPlan>>,
-    /// Whether the only result is whether the last formula, a stopping rule's condition, holds in all groups.
+    /// Whether the job is a trial of a stopping rule. The last formula is then the rule's condition, and the job's only
+    /// result is true if that condition holds in every group.
     is_trial: bool,
     /// The plans of the result formulas. Each formula reads only columns that precede its own column.
     formulas: Vec<Arc<Plan>>,
@@ -88,7 +89,8 @@ pub(crate) fn scalar_of_json(value: &Value, ty: Option<ColumnType>) -> Scalar {
     scalar
 }
 
-/// Wraps the error of a formula over results. An error bar that the job lacks looks like a call of an unknown function.
+/// Wraps the error of a result formula. A call such as `stderr(x)` fails as an unknown function if `x` has no error
+/// bar, so that message is replaced by one that gives the real cause.
 fn formula_error(text: &str, mut error: FormulaError) -> CompileError {
     let is_named = |function: &&str| error.message.contains(*function);
     if error.code == Code::UnknownFunction
@@ -181,7 +183,7 @@ impl JobProgram {
                 return Err(refuse(Code::ConditionNotBoolean)(&message));
             }
             shape.columns[column].1 = Some(ColumnType::Boolean);
-            // A formula that fails, as by dividing by a count of 0, may succeed with more draws.
+            // A formula error, such as a division by a count of 0, must not fail a trial: more draws may resolve it.
             shape = ResultShape {
                 is_trial: true,
                 output: vec![column],
@@ -426,7 +428,7 @@ impl ResultShape {
             *value = match (value.take(), &result.reduction) {
                 // There is no group if every row has failed.
                 (Value::Null, Reduction::Count | Reduction::Sum | Reduction::Distinct) => 0.into(),
-                // A group has a result of several values as JSON text.
+                // Groups store a non-scalar result as JSON text, so parse it back into a JSON value.
                 (Value::String(text), reduction) if result_type(reduction, ColumnType::Int) == ColumnType::String => {
                     serde_json::from_str(&text).map_err(|error| ReduceError::Write(error.to_string()))?
                 }

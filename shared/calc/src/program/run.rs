@@ -102,7 +102,7 @@ impl JobProgram {
     /// encoding them. The shard processes all of its rows, and does not start again if it runs out of memory.
     ///
     /// # Errors
-    /// As [`Self::run_with`], or the job has another input or output.
+    /// As [`Self::run_with`], or the job does not have a columnar table and unsorted, unlimited Arrow output.
     pub fn run_into<'a>(
         &'a self,
         range: Range<u64>,
@@ -135,7 +135,7 @@ impl ShardRun<'_> {
         if let ProgramInput::Scanned(input) = self.input { input.first_row(&self.range) } else { self.range.start }
     }
 
-    /// Returns the expected size of the output for records of this length.
+    /// Returns the expected output size in bytes, for input records that take `input_bytes` in total.
     fn output_bytes(&self, input_bytes: u64) -> u64 {
         input_bytes + RESULT_BYTES_GUESS as u64 * (self.range.end - self.range.start)
     }
@@ -256,8 +256,8 @@ fn run_eval(task: &ShardRun<'_>, prepared: &JobProgram, formulas: &[String]) -> 
 }
 
 impl JobProgram {
-    /// Prepares a formula of an `eval` job. As in a request, an absent declared variable is null if the formula can
-    /// have a value without it.
+    /// Prepares a formula of an `eval` job. As in synchronous evaluation, a variable that is declared but not bound is
+    /// read as null, provided that the formula can have a value without that variable.
     fn evaluator(&self, text: &str, symbols: &Symbols) -> Result<Evaluator, FormulaError> {
         let formula = Formula::parse_with(text, &self.limits, &self.definitions)?;
         let (mut bindings, mut symbols) = (Cow::from(&self.spec.bindings), Cow::Borrowed(symbols));
@@ -316,7 +316,8 @@ pub(super) trait Rows {
     fn load(&mut self, _column: usize, _offsets: Option<&[u32]>, _block: &mut Block) -> Result<(), StepError> {
         Ok(())
     }
-    /// Returns all rows of the last block for one column of the output's batches, or `None` if blocks hold that column.
+    /// Returns one column of the last block's record batch, unfiltered. `None` means that the source has no record
+    /// batches, so the caller must read the column from the block.
     fn output_array(&mut self, _column: usize) -> Result<Option<ArrayRef>, StepError> {
         Ok(None)
     }
@@ -439,7 +440,7 @@ impl<'a> Shard<'a> {
     fn begin_on_grid(&mut self, grid: &ShardGrid<'_>) -> Result<u64, StepError> {
         let ShardRun { range, control, memory, .. } = self.task;
         self.formulas.use_grid(grid)?;
-        // The draws of a sample can fail rows, even if no formula reads them.
+        // Only a sweep may skip generating its inputs: a sample's draws can fail rows even if no formula reads them.
         if let (JobKind::Sweep { .. }, None, [formula]) =
             (&self.spec.kind, self.spec.end_row, &self.reduced.columns[..])
             && let Some(reducers) = self.reducers.as_mut().filter(|reducers| !reducers.wants_inputs())
@@ -464,7 +465,7 @@ impl<'a> Shard<'a> {
             self.formulas.only_for_sums(&self.reduced.columns);
         }
         let wants_inputs = self.reducers.as_ref().is_none_or(JobReducers::wants_inputs);
-        // A scan supplies exactly the shard's blocks, but their rows may lie outside its range.
+        // A scan supplies exactly the shard's blocks, but their row numbers may lie outside the shard's range.
         let (range, is_scanned) = (&self.task.range, matches!(self.task.input, ProgramInput::Scanned(_)));
         let own_end = if is_scanned { u64::MAX } else { range.end };
         // Stop at the shard's end row, because a shard whose range was shortened still has its whole input text. A
@@ -475,8 +476,9 @@ impl<'a> Shard<'a> {
             // Do not count rows beyond the shard's range. They are read only to complete a row group, and another shard
             // counts them.
             let counted = len.min(own_end.saturating_sub(block.first_row));
-            // Groups and selected rows need no empty blocks, unlike the reductions that merge by block number. The
-            // first block is never skipped, because it loads the groups of an earlier pass.
+            // Skip a pruned block if the job has groups or its renderer accepts a selection. Ungrouped reductions merge
+            // by block number, so they need every block. Never skip the first block, because reducing it loads the
+            // groups of an earlier pass.
             if self.rows > 0 && filter.is_some() && rows.is_pruned() && (is_grouped || rows.select(Some(&[]))?) {
                 self.task.control.check()?;
                 self.rows += counted;

@@ -289,8 +289,8 @@ impl<'a> Scopes<'a> {
         ))
     }
 
-    /// Returns the advice to move `call` into a `--let`. In `--set 'x=x - mean(x)'` that alone is a cycle, because only
-    /// the formula that replaces a column reads its old values.
+    /// Returns the advice to move `call` into a `--let`. For `--set 'x=x - mean(x)'`, also advises renaming the new
+    /// `x`, because the `--let` would otherwise read the new `x` and form a cycle.
     fn advice_to_name(&self, call: &str) -> String {
         let has_call =
             |name: &&str| self.named.get(*name).is_some_and(|(_, reads)| reads.iter().any(|own| own == call));

@@ -1,7 +1,8 @@
 //! Sobol indices by the pick-freeze method.
 //!
-//! A block is drawn twice, independently. The formulas are evaluated on both, and for each input on the first with that
-//! input's columns from the second. The estimators' sums go to a group for each grid point, formula, input and replicate.
+//! Each block is drawn from two independent samples. The formulas are evaluated on both samples, and then once per
+//! input on the first sample with that input's columns taken from the second. The estimators' sums are grouped by grid
+//! point, formula, input and replicate.
 
 use super::compile::refuse;
 use super::draws::StepRun;
@@ -38,7 +39,7 @@ pub(super) struct Sensitivity {
 }
 
 impl JobProgram {
-    /// Sets up the analysis of the job's computed columns, which must be compiled.
+    /// Sets up the sensitivity analysis of the job's computed columns. Their formulas must already be compiled.
     pub(super) fn take_sensitivity(
         &mut self,
         (draws, correlations): (&[Draw], &[Correlation]),
@@ -167,7 +168,8 @@ impl SensitivityShard<'_> {
         let Sensitivity { inputs, outputs, axes, replicates, .. } = self.analysis;
         let Some(of_first) = self.evaluate(first)? else { return Ok(()) };
         let Some(of_second) = self.evaluate(second)? else { return Ok(()) };
-        // The rows of a run have the same keys, so each run is summed here, and is one row for the groups.
+        // A run of consecutive rows in one replicate shares its group keys, so sum each run and push it as a single
+        // row.
         let runs = Vec::from_iter(replicates.runs(first.first_row, first.len).map(|run| run.offsets));
         let starts = Vec::from_iter(runs.iter().map(|run| run.start as u32));
         let points = Vec::from_iter(axes.iter().map(|axis| first.columns[*axis].gather(&starts)));

@@ -11,21 +11,22 @@ use quipu_spec::job::ColumnType;
 use quipu_table::STRING_CELL_BYTES_MAX;
 use std::sync::Arc;
 
-/// The maximum number of formulas. With more, an ordinary shard's fused program is faster.
+/// The maximum number of formulas in a slice plan. With more, an ordinary shard's joined program is faster.
 const FORMULAS_MAX: usize = 16;
-/// Formulas that cost more per row are faster in an ordinary shard, which skips the rows that the condition drops.
+/// The maximum cost of the formulas, in nanoseconds per row, if the job has a condition. Above it, an ordinary shard is
+/// faster, because it does not evaluate the rows that the condition drops.
 const FILTERED_NS_MAX: f64 = 4.0;
 
 /// The steps that compute a job's output, provided that no row fails.
 #[derive(Debug)]
 pub struct SlicePlan {
-    /// Each step reads only earlier ones.
+    /// The steps in dependency order: each step reads only earlier steps.
     pub steps: Vec<SliceStep>,
     /// The step of the job's condition.
     pub condition: Option<usize>,
-    /// Steps whose nulls the condition rejects, even if its own value is not null there.
+    /// The steps that must not be null. A row in which one is null is filtered out, even if the condition is not null.
     pub required: Vec<usize>,
-    /// The step of each output column: a formula or the row number. None is listed twice.
+    /// The step of each output column: a formula or the row number. No step is listed twice.
     pub outputs: Vec<usize>,
 }
 
@@ -34,22 +35,23 @@ pub struct SlicePlan {
 pub enum SliceStep {
     /// A column of the table.
     Column {
-        /// Its index in the table.
+        /// The column's index in the table.
         index: usize,
         /// The type that formulas read.
         ty: ColumnType,
-        /// Whether the job replaces its nulls.
+        /// Whether the job replaces the column's nulls.
         is_filled: bool,
     },
     /// A window function: the name of its scan, its index among the scan's calls, and its type.
     Window(String, usize, ColumnType),
     /// The row's number, from 1.
     RowNumber,
-    /// A plan that has a [`Plan::slice_type`], and the step of each of its columns.
+    /// A formula: its plan, which has a [`Plan::slice_type`], and the step that supplies each of the plan's columns.
     Formula(Arc<Plan>, Vec<usize>),
-    /// A test of the strings of a column's step. It may fail for a string of more than the given bytes.
+    /// A string predicate: the step of the tested column, the test, and the length in bytes above which it may fail.
     Test(usize, TextTest, usize),
-    /// A value that only serves to find window values.
+    /// The matching row of a lookup of window values. It is not computed, because `Window` steps read those values
+    /// directly.
     Unused,
 }
 
@@ -75,7 +77,7 @@ impl JobProgram {
         let inputs = self.columns.len();
         let step_of = |source: &ValueSource| match *source {
             ValueSource::Input(index) => Some(index),
-            // A slice cannot tell the ints of a mixed column from its floats.
+            // Require a single type, because a slice does not record which values are ints and which are floats.
             ValueSource::Formula(index) => set.formulas[index].value_type().one().and(Some(inputs + index)),
         };
         let steps_of = |reads: &PlanReads| {

@@ -101,13 +101,14 @@ impl<'a> SortedRows<'a> {
         if self.pending_bytes > self.bytes_max { Err(ReduceError::ResultTooLarge(self.bytes_max)) } else { Ok(()) }
     }
 
-    /// Returns the rows of `block` that their first sort key does not put beyond the limit, or `None` if that is unknown.
+    /// Returns the rows of `block` that may be within the limit, judging by the first sort key alone. Returns `None` if
+    /// there is no usable threshold to compare that key with.
     fn candidates(&self, block: &Block) -> Option<Vec<usize>> {
         let (SortColumn { index, descending }, last) = (*self.sort.first()?, self.rows_left.checked_sub(1)?);
         if !self.has_threshold || self.pending.nulls[index].as_ref()?[last] {
             return None;
         }
-        // A null is beyond the limit, so it does not matter how its arbitrary value compares.
+        // Ignore the null flags: a null sorts after the threshold, so keeping or dropping its row is equally correct.
         let losing = Some(if descending { Ordering::Less } else { Ordering::Greater });
         let ties_lose = self.sort.len() == 1;
         let rows = |order: &dyn Fn(usize) -> Option<Ordering>| {
@@ -220,7 +221,7 @@ mod tests {
     use quipu_spec::decimal::Decimal;
     use quipu_spec::job::Scalar;
 
-    /// Returns the sorted lines of a key with ties, nulls and NaN, and a row number.
+    /// Sorts rows of a key and a row number, and returns the output lines. The keys include ties, nulls and NaN.
     fn lines(ty: ColumnType, sort: &[SortColumn], limit: Option<u64>) -> Vec<String> {
         let key = |row: i64| match (row * 7_919 % 1_009, ty) {
             (..700, _) => Scalar::Empty,

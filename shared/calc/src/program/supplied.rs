@@ -253,7 +253,8 @@ impl Supplied {
 }
 
 impl JobProgram {
-    /// Adds the empirical distributions among the supplied values to the job's, and checks the columns of all.
+    /// Adds the columns that supplied draws sample from to `self.empirical`. Then checks that every entry of that list
+    /// is a numeric column of a lookup.
     pub(super) fn take_empirical_columns(&mut self) -> Result<(), CompileError> {
         for supplied in self.formulas.iter().flat_map(|set| &set.formulas).flat_map(|formula| &formula.supplied) {
             if let Supplier::Draw(source) = &supplied.source {
@@ -279,7 +280,7 @@ enum ShardLookup {
         values: Arc<WindowValues>,
         _charge: Charge,
     },
-    /// A table from which values are only drawn.
+    /// A table that needs no index, because no formula looks up its rows. Empirical draws may still sample from it.
     Unindexed,
 }
 

@@ -96,7 +96,7 @@ impl Rows for ParsedRows<'_> {
         let rows = match &mut self.source {
             ShardRecords::Whole(_, reader) => reader.next_block(block, &mut self.records),
             ShardRecords::Scanned(blocks) => {
-                // A shard that renders its records is charged for their size as output.
+                // Do not charge for records that are rendered, because the output's memory charge includes their size.
                 let Some(first_row) = blocks.advance(!prepared.renders_records())? else { return Ok(false) };
                 prepared.block_reader(self.schema, blocks.text(), first_row)?.next_block(block, &mut self.records)
             }

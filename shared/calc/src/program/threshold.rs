@@ -1,7 +1,8 @@
-//! Drops the rows of a shard that cannot be within the limit of a sort, before their other columns are read or rendered.
+//! Top-k filter for a sort with a limit. It drops the rows of a shard that cannot be within the limit, before their
+//! other columns are read or rendered.
 //!
-//! The threshold is the key of the `limit`-th best row so far. It applies after the formulas, so the same rows fail as
-//! without it. It depends only on the shard's own rows, so all attempts at a shard have the same output.
+//! The threshold is the `limit`-th smallest sort key so far. It is applied after the formulas, so it does not change
+//! which rows fail. It depends only on the shard's own rows, so all attempts at a shard have the same output.
 
 use super::JobProgram;
 use super::key_encoding::{KeyEncoder, numeric_keys};
@@ -20,9 +21,9 @@ use quipu_table::render::OutputColumns;
 
 /// The largest limit for which shards keep a threshold.
 pub const THRESHOLD_ROWS_MAX: u64 = 100_000;
-/// Once the best keys take this much memory, the threshold stays as it is.
+/// The memory limit for `Threshold::best`. A block whose keys would exceed it does not tighten the threshold.
 const BEST_BYTES_MAX: u64 = 16 << 20;
-/// The memory of a [`RankedKey`] apart from its bytes.
+/// The memory overhead of a [`RankedKey`] in bytes, not counting the encoded key.
 const KEY_BYTES: u64 = 64;
 
 /// An encoded sort key, and the [rank](ranks) of its first column.
@@ -40,9 +41,9 @@ pub(super) struct Threshold<'a> {
     keys: Vec<KeySource>,
     encoder: KeyEncoder,
     limit: usize,
-    /// The best `limit` keys so far, and some more.
+    /// The `limit` smallest keys so far, and any larger keys that have not been trimmed yet.
     best: Vec<RankedKey>,
-    /// A later row needs a smaller key than this one.
+    /// The current threshold. A later row is kept only if its key is smaller.
     bound: Option<RankedKey>,
     offsets: Vec<u32>,
     charge: Charge,
@@ -61,7 +62,8 @@ impl JobProgram {
 }
 
 impl<'a> Threshold<'a> {
-    /// Returns `None` unless the job's rows are sorted and limited. The sort itself reports an invalid key.
+    /// Creates the threshold, or returns `None` unless the job's rows are sorted and have a small enough limit. Also
+    /// returns `None` for an invalid sort key, which the sort reports later.
     pub(super) fn for_job(job: &'a JobProgram, memory: &'a RunMemory) -> Option<Self> {
         let (limit, output) = job.threshold_rows().zip(job.output.as_ref())?;
         let (fields, stringified) = (output.schema().fields(), job.stringified_columns());
@@ -77,15 +79,15 @@ impl<'a> Threshold<'a> {
         Some(Self { output, keys, encoder, limit, best: Vec::new(), bound: None, offsets: Vec::new(), charge, memory })
     }
 
-    /// Removes the rows that do not pass from `block` and `values`, which hold the source's rows at `offsets`. Returns
-    /// the offsets of the remaining rows.
+    /// Removes the rows beyond the threshold from `block` and `values`, which hold the source's rows at `offsets`.
+    /// Returns the offsets of the remaining rows.
     pub(super) fn apply<'s>(
         &'s mut self,
         rows: &mut dyn Rows,
         (block, values): (&mut Block, &mut [Values]),
         offsets: Option<&'s [u32]>,
     ) -> Result<Option<&'s [u32]>, StepError> {
-        // A value that does not fit its output column must still fail the job when the block is written.
+        // Keep all rows if a value does not fit its output column, so that writing the block still fails the job.
         if block.len == 0 || !self.output.accepts(values) {
             return Ok(offsets);
         }
@@ -116,7 +118,8 @@ impl<'a> Threshold<'a> {
         Ok(Some(&self.offsets))
     }
 
-    /// Returns the rows of a block that pass, and lowers the threshold. Keys after the first are `read` only if needed.
+    /// Returns the rows of a block that are within the threshold, and tightens the threshold. Calls `read` for the
+    /// later key columns only if the first column leaves any candidates.
     fn passing(
         &mut self,
         states: &[RowState],
@@ -138,7 +141,7 @@ impl<'a> Threshold<'a> {
             self.memory.grow(&mut self.charge, bytes)?;
             self.best.extend(passing.iter().map(|(row, key)| (Box::from(*key), ranks[*row as usize])));
         }
-        // Waiting for a quarter more keys makes the cost of the selection constant for each key.
+        // Trim `best` only once it exceeds the limit by a quarter, so that selection costs amortised O(1) per key.
         if self.best.len() > self.limit + self.limit / 4 {
             let (_, bound, _) = self.best.select_nth_unstable_by(self.limit - 1, |a, b| a.0.cmp(&b.0));
             passing.retain(|(_, key)| *key <= &*bound.0);
@@ -169,7 +172,7 @@ impl<'a> Threshold<'a> {
     }
 }
 
-/// Maps values to numbers that never decrease in sort order. Different values may have the same rank.
+/// Maps each value to a rank: a float that is non-decreasing in the sort order. Different values may share a rank.
 fn ranks(array: &ArrayRef, descending: bool) -> Vec<f64> {
     use DataType as T;
     let (sign, len, data) = (if descending { -1.0 } else { 1.0 }, array.len(), array.to_data());

@@ -133,10 +133,10 @@ impl TotalsPass {
     }
 }
 
-/// Returns a warning if the `output` of the `job` of a [`TotalsPass`] counts failed rows. The job that reads the totals
-/// does not evaluate their arguments, so it cannot report these rows.
+/// Returns a warning if any rows failed in a [`TotalsPass`], given its `job` and `output`. The job that reads the
+/// totals does not evaluate their arguments, so it cannot report these rows.
 pub fn omitted_rows_warning(job: &JobSpec, output: &[u8]) -> Option<String> {
-    // The final job of a stopping rule repeats the draws of its trials, and reports their failures.
+    // A trial of a stopping rule needs no warning, because the final job repeats its draws and reports the failures.
     if job.on_error == OnError::Fail || job.uncertainty.condition_in(StopStage::Trial).is_some() {
         return None;
     }
@@ -162,8 +162,8 @@ pub fn bind_total(spec: &mut JobSpec, name: &str, value: Scalar, null_type: Opti
 }
 
 /// Returns a copy of `spec` in which each unbound total is bound to a null of the right type, and the passes that would
-/// compute those totals. The copy can be checked and explained without reading a row. A stopping rule is removed, and
-/// gives its next pass.
+/// compute those totals. The copy can be checked and explained without reading a row. If `spec` has a stopping rule,
+/// the copy omits the rule, and the returned passes include the rule's next pass.
 ///
 /// # Errors
 /// [`TotalsPass::next`] fails, or a pass does not compile.

@@ -25,7 +25,7 @@ pub(super) fn axis_of(spec: &JobSpec, key: &str) -> Option<usize> {
     spec.over.iter().position(|axis| axis.name == name)
 }
 
-/// Returns the first value that an axis of several points has twice.
+/// Returns the first duplicate value of `axis`, assuming that the axis has more than one point.
 fn repeated_value(axis: &Axis) -> Option<Scalar> {
     let mut seen = BTreeSet::new();
     match &axis.values {
@@ -35,7 +35,7 @@ fn repeated_value(axis: &Axis) -> Option<Scalar> {
     }
 }
 
-/// Says how to give each point of a pooled axis its own group.
+/// Returns advice for an error message: how to put each point of a pooled axis in a separate group.
 fn pooling_remedy(axis: &Axis) -> String {
     match repeated_value(axis) {
         Some(value) => format!("list the value {:.80} only once", scalar_json(value).to_string()),
@@ -43,7 +43,8 @@ fn pooling_remedy(axis: &Axis) -> String {
     }
 }
 
-/// Returns the axes along which a group can have the same draws more than once, with their numbers of points.
+/// Returns each pooled axis with its number of points. An axis is pooled if several of its points fall in one group.
+/// All points use the same draws, so the rows of such a group are not independent.
 pub(super) fn pooled_axes(spec: &JobSpec) -> impl Iterator<Item = (&Axis, u64)> {
     let keys = BTreeSet::from_iter(spec.by.iter().filter_map(|key| axis_of(spec, key)));
     let pooled = spec
@@ -55,7 +56,7 @@ pub(super) fn pooled_axes(spec: &JobSpec) -> impl Iterator<Item = (&Axis, u64)> 
     pooled.map(move |(_, axis)| (axis, points(axis))).filter(|(_, points)| *points > 1)
 }
 
-/// Refuses a job whose errors or indices would be wrong.
+/// Rejects a job for which the requested error bars, stopping rule or Sobol indices cannot be computed correctly.
 pub(super) fn check_uncertainty(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
     let option = match &spec.uncertainty {
         own if own.sensitivity => "--sensitivity",
@@ -71,7 +72,7 @@ pub(super) fn check_uncertainty(spec: &JobSpec, limits: &FormulaLimits) -> Resul
 fn problem_of(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
     let JobKind::Sample { rows, method, .. } = spec.kind else { return Some("applies only to a sample".into()) };
     let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|own| &own.reduction));
-    // With `latin` and `sobol`, replicates change the draws, so they are allowed without a reduction.
+    // `latin` and `sobol` allow replicates without a reduction, because replicates change the values that are drawn.
     let own = &spec.uncertainty;
     let lists_replicates = method != SampleMethod::Random && !own.errors && own.until.is_none();
     if !spec.reduces() && !lists_replicates {

@@ -1,7 +1,8 @@
 //! Chooses the number of draws of a sample that has a [`StopRule`].
 //!
-//! Each test of the condition is a whole job, a trial, which runs as a [`TotalsPass`](super::totals::TotalsPass). So the
-//! choice does not depend on scheduling, and the final job is an ordinary one.
+//! Each test of the condition, called a trial, is a separate job that runs as a
+//! [`TotalsPass`](super::totals::TotalsPass). The number of draws therefore does not depend on scheduling, and the
+//! final job is an ordinary sample.
 
 use crate::estimates::apply_quantile_default;
 use crate::result_list::{add_hidden, aggregates_in, key_names, result_names};
@@ -29,7 +30,7 @@ pub(super) fn next_trial(spec: &JobSpec) -> Option<JobSpec> {
     };
     trial.uncertainty.until = Some(StopRule { stage: StopStage::Trial, ..rule.clone() });
     let JobKind::Sample { rows, .. } = &mut trial.kind else { return None };
-    // A Sobol sequence is balanced if each replicate has a power of 2 of points.
+    // Round the draws per replicate up to a power of 2, because a Sobol sequence is balanced at those lengths.
     let replicates = u64::from(spec.uncertainty.replicate_count().unwrap_or(1));
     let first = FIRST_ROWS.div_ceil(replicates).next_power_of_two() * replicates;
     *rows = first.max(rule.tested_rows.saturating_mul(2)).min(*rows);
@@ -41,7 +42,7 @@ pub(super) fn next_trial(spec: &JobSpec) -> Option<JobSpec> {
     Some(trial)
 }
 
-/// Records the outcome of a trial in the sample that it was made for.
+/// Records the outcome of `trial` in `spec`. If the condition is met, the trial's number of draws becomes final.
 pub(super) fn record_trial(spec: &mut JobSpec, trial: &JobSpec, is_met: bool) {
     let (JobKind::Sample { rows, .. }, JobKind::Sample { rows: tested, .. }, Some(rule)) =
         (&mut spec.kind, &trial.kind, &mut spec.uncertainty.until)
@@ -58,7 +59,7 @@ pub(super) fn record_trial(spec: &mut JobSpec, trial: &JobSpec, is_met: bool) {
     }
 }
 
-/// Returns the warning for a sample whose stopping rule holds at no number of draws.
+/// Returns a warning if a sample has reached its maximum number of draws without meeting its stopping rule.
 pub fn unmet_warning(spec: &JobSpec) -> Option<String> {
     let rule = spec.uncertainty.until.as_ref().filter(|rule| rule.stage == StopStage::Unmet)?;
     Some(format!("--until: {:.200} does not hold after all {} draws; raise -n", rule.condition, rule.tested_rows))

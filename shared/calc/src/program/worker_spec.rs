@@ -1,4 +1,4 @@
-//! Derives the reduced spec that a program stores and that workers receive from the submitted spec.
+//! Strips a submitted spec down to the spec that a program stores and that workers receive.
 
 use super::metadata::fit_metadata_to_rows;
 use crate::names;

@@ -177,7 +177,8 @@ pub fn write_eval_object(out: &mut Vec<u8>, index: u64, result: &Result<Scalar, 
 
 /// Writes the JSON members for a value's type and content, as in `"type":"int","value":16`, without braces.
 pub fn write_typed_value(out: &mut Vec<u8>, value: &Scalar) {
-    // Copies of a constant length need no call, which matters in long batches.
+    // Write each common type as one literal. A constant-length copy avoids a `memcpy` call, which speeds up long
+    // batches.
     match value {
         Scalar::Int(_) => out.extend_from_slice(br#""type":"int","value":"#),
         Scalar::Float(_) => out.extend_from_slice(br#""type":"float","value":"#),

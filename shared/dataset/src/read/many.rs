@@ -325,7 +325,7 @@ fn shared_schema(mut own: Inferred, latest: &Mutex<Option<Arc<Inferred>>>) -> Ar
     if !own.schema.format.is_columnar() {
         return Arc::new(own);
     }
-    // To unite schemas, it only matters whether a file has rows.
+    // Merging schemas only needs to know whether a file has rows, so files of different lengths can share a schema.
     own.rows_seen = own.rows_seen.min(1);
     let known = latest.lock().clone();
     known.filter(|known| **known == own).unwrap_or_else(|| Arc::clone(latest.lock().insert(Arc::new(own))))

@@ -67,7 +67,8 @@ impl NumberedRows {
         }
     }
 
-    /// Returns the column `index` after the row numbers, for the input `rows`, if it has them all.
+    /// Returns the values of column `index` for the input `rows`; `index` does not count the row-number column. Returns
+    /// `None` unless the stored row numbers are consecutive and cover `rows`.
     pub(super) fn column_of_rows(&self, index: usize, rows: &Range<u64>) -> Option<ArrayRef> {
         let RowNumbers::Consecutive(numbers) = &self.numbers else { return None };
         let offset = usize::try_from(rows.start as i64 + 1 - numbers.start).ok()?;

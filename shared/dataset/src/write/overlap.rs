@@ -51,7 +51,7 @@ struct OuterDataset {
     manifest: Manifest,
 }
 
-/// What is stored above and in a run's directory.
+/// The existing data that may overlap a run's directory: an enclosing dataset, and the files in the directory.
 pub(super) struct Surroundings {
     outer: Option<OuterDataset>,
     /// The files that readers would find in the directory. Empty if the run does not look for them.

@@ -14,7 +14,7 @@ use std::sync::OnceLock;
 
 /// After the code for small ints fails, this many runs go directly to the code for large ints.
 const LARGE_RUNS: u32 = 32;
-/// With fewer rows, completing non-temporal stores takes longer than they save.
+/// The minimum row count for non-temporal stores. Below it, the store fence costs more time than they save.
 const UNCACHED_ROWS_MIN: usize = 1024;
 
 /// A formula that is compiled for arrays. It assumes that divisors and the ints in conversions are below 2^49,

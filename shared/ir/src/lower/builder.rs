@@ -52,7 +52,7 @@ impl Builder {
         &self.instructions
     }
 
-    /// Turns an instruction that has moved into a loop into dead code.
+    /// Replaces an instruction with an unused constant, after the instruction has been moved into a loop.
     pub(super) fn erase(&mut self, register: Register) {
         let instruction = &mut self.instructions[register as usize];
         self.known.remove(instruction);
@@ -266,7 +266,7 @@ impl Lowerer<'_> {
         self.emit(Operation::Input(index as u32), input.ty)
     }
 
-    /// Returns a new register that stands for a column of a loop. It must be erased when the loop ends.
+    /// Returns a new placeholder register for a loop column. The caller must erase it after lowering the loop's body.
     pub(super) fn placeholder(&mut self, ty: RegisterType) -> Lowered<Register> {
         self.input(Input::values(usize::MAX - self.builder.instructions.len(), ty))
     }

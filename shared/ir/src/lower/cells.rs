@@ -72,7 +72,8 @@ impl Lowerer<'_> {
         self.select(is_rounded, rounded, x)
     }
 
-    /// Lowers `min`, `max` or `mean` of a `cell::list` of two or more `nodes`.
+    /// Lowers `min`, `max` or `mean` over a `cell::list`. `nodes` holds the list's cells, of which there are at least
+    /// two.
     pub(super) fn over_cells(&mut self, info: &FunctionInfo, nodes: &[Node]) -> Lowered<Term> {
         let (never, mut is_empty) =
             (self.constant(0, RegisterType::Boolean)?, self.constant(1, RegisterType::Boolean)?);
@@ -91,10 +92,10 @@ impl Lowerer<'_> {
         Ok(Term { register, null: (is_empty != never).then_some(is_empty) })
     }
 
-    /// Each cell is a null flag and a value.
+    /// Lowers the mean of the cells that are not blank. Each entry of `cells` is a null flag and a value.
     fn mean_of_cells(&mut self, cells: &[(Register, Register)]) -> Lowered<Register> {
         use RegisterType::Float;
-        // Adding -0 changes no float.
+        // Blank cells contribute -0.0, the additive identity. Adding +0.0 would turn a sum of -0.0 into +0.0.
         let (neutral, one) = (self.constant((-0.0_f64).to_bits(), Float)?, self.constant(1.0_f64.to_bits(), Float)?);
         let (mut sum, mut count) = (neutral, neutral);
         for &(null, value) in cells {
@@ -107,7 +108,8 @@ impl Lowerer<'_> {
         self.binary(BinaryOperation::DivFloat, sum, count, Float)
     }
 
-    /// Replaces each blank cell with one that has a value, which does not change the extreme.
+    /// Lowers `min` or `max` of the cells that are not blank. Each blank cell takes the value of a non-blank one,
+    /// because a duplicate does not change the result.
     fn extreme_of_cells(&mut self, info: &FunctionInfo, cells: &[(Register, Register)]) -> Lowered<Register> {
         let (_, mut present) = cells[0];
         for &(null, value) in cells {

@@ -24,8 +24,8 @@ impl Lowerer<'_> {
         Ok(Term { null: self.any_null(&[condition, chosen])?, ..chosen })
     }
 
-    /// Lowers an `if` whose value is dropped, so that its branches may be assignments or empty. Rows whose condition
-    /// is null are deferred, which needs a formula with a loop.
+    /// Lowers an `if` whose value is unused, so its branches may be assignments or empty. Rows whose condition is null
+    /// are deferred to the tree-walking evaluator, which is supported only in formulas that have a loop.
     pub(super) fn conditional_statement(&mut self, [condition, yes, no]: [&Node; 3]) -> Lowered<()> {
         let condition = self.value(condition)?;
         self.all(&[condition.register], RegisterType::Boolean, "if")?;

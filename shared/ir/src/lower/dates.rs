@@ -126,7 +126,7 @@ impl Lowerer<'_> {
         self.unary(UnaryOperation::Date(precision, DateFunction::Field(field)), a, RegisterType::Int)
     }
 
-    /// Lowers a field of a date, or of a timestamp in UTC.
+    /// Lowers the extraction of a field, such as the year, from a date or from a timestamp in UTC.
     pub(super) fn utc_field(&mut self, field: DateField, name: &str, a: Register) -> Lowered<Register> {
         let precision = self.precision(a, None, name)?;
         self.date_field(field, name, precision, a)
@@ -193,8 +193,8 @@ impl Lowerer<'_> {
         })
     }
 
-    /// Lowers the operands of an operator and returns them with its token. A constant string that is compared with a
-    /// date or timestamp is parsed as one.
+    /// Lowers both operands, and returns them with the operator's token. A constant string that is compared with a date
+    /// or timestamp is parsed as that type.
     pub(super) fn operands(
         &mut self,
         operator: &Operator,
@@ -220,7 +220,8 @@ impl Lowerer<'_> {
         Ok((operands, token))
     }
 
-    /// Lowers the operand that `value` is compared with. A constant string is parsed as a date or timestamp.
+    /// Lowers `other` for comparison with `value`. If `value` is a date or timestamp, a constant string is parsed as
+    /// that type.
     pub(super) fn compared_with(&mut self, value: Term, other: &Node) -> Lowered<Term> {
         let text = self.text(other);
         match self.unless_text(other, text.is_some())? {

@@ -161,7 +161,8 @@ impl Lowerer<'_> {
         })
     }
 
-    /// Lowers rounding in a direction, to decimal places or to a multiple. Returns `None` for other calls.
+    /// Lowers directed rounding, such as up or down, to a number of decimal places or to a multiple. Returns `None` for
+    /// other calls.
     pub(super) fn directed_rounding(
         &mut self,
         info: &FunctionInfo,
@@ -205,7 +206,7 @@ impl Lowerer<'_> {
         rest.iter().try_fold(first, |best, next| self.decimal_binary(pair, best, *next, what))
     }
 
-    /// Returns the scale that a call asks for, which must be a constant.
+    /// Returns the value of a call's decimal places argument, which must be a constant from `least` to `DIGITS_MAX`.
     fn places(&self, places: Register, least: i64) -> Lowered<i8> {
         self.all(&[places], RegisterType::Int, "the number of decimal places")?;
         match self.bits(places).map(u64::cast_signed) {

@@ -55,7 +55,7 @@ impl Lowerer<'_> {
         self.directed_rounding(info, arguments).unwrap_or_else(|| self.builtin(info.lowering, info.name, arguments))
     }
 
-    /// Lowers a built-in function with a number of arguments that its signature allows. `name` is only for messages.
+    /// Lowers a built-in function. The caller must have checked the number of arguments. `name` is only for messages.
     ///
     /// The match names every lowering, so that a new variant does not compile until it is handled here.
     pub(super) fn builtin(&mut self, lowering: Lowering, name: &str, arguments: &[Register]) -> Lowered<Register> {

@@ -1,8 +1,9 @@
-//! Lowers `for`, `solve`, `integrate` and indexes.
+//! Lowers `for`, `solve`, `integrate`, and indexing such as `z[k]`.
 //!
-//! A loop's body is lowered in place, with placeholders for the state. What depends on them then moves into a
-//! [`TypedLoop`], and the invariants stay behind. Loops carry no null flags and catch no failures: a row that has either
-//! is deferred to the tree-walking evaluator.
+//! A loop's body is first lowered into the enclosing formula, with placeholder registers for the loop's state. The
+//! instructions that depend on a placeholder or can fail then move into a [`TypedLoop`], and the loop invariants remain
+//! outside it. Loop state has no null flags, and a `try` around a loop does not catch its failures, so rows with a null
+//! or a failure are deferred to the tree-walking evaluator.
 
 use super::guards::Guards;
 use super::variables::UndoMark;
@@ -22,7 +23,7 @@ use std::ops::Range;
 const PAYMENTS: u64 = 4;
 const WIDE_VALUES: &str = "a loop computes with strings or decimals";
 
-/// The loops and indexes that have been lowered so far.
+/// The loops that have been lowered so far, and the tuples and draws that have been indexed.
 #[derive(Default)]
 pub(super) struct Loops {
     pub(super) bounds: LoopBounds,
@@ -30,7 +31,7 @@ pub(super) struct Loops {
     pub(super) elements: Vec<ElementSource>,
     /// The name that each of `elements` has in the formula.
     pub(super) element_names: Vec<String>,
-    /// The steps of each loop that encloses the current node.
+    /// The maximum number of steps of each loop that encloses the current node, outermost first.
     pub(super) open: Vec<u64>,
     /// An upper bound on the fuel that the tree-walking evaluator charges for the constant strings and tuples in loops.
     pub(super) fuel: u64,
@@ -64,7 +65,7 @@ impl Lowerer<'_> {
         Ok(Term { register, null: None })
     }
 
-    /// Lowers an argument before its turn in the text, without moving the token cursor.
+    /// Lowers an argument out of source order, without moving the token cursor.
     fn ahead<T>(&mut self, lower: impl FnOnce(&mut Self) -> T) -> T {
         let cursor = mem::replace(&mut self.cursor, TokenCursor::new(&[]));
         let lowered = lower(self);
@@ -152,13 +153,14 @@ impl Lowerer<'_> {
         self.not_null(term)
     }
 
-    /// Returns a term's value, and defers the rows where it is null.
+    /// Returns a term's value register, and defers the rows where the term is null to the tree-walking evaluator.
     pub(super) fn not_null(&mut self, term: Term) -> Lowered<Register> {
         term.null.map_or(Ok(()), |null| self.defer_where(null))?;
         Ok(term.register)
     }
 
-    /// Leaves the rows where `condition` holds to the tree-walking evaluator, also inside `try`.
+    /// Defers the rows where `condition` is true to the tree-walking evaluator. An enclosing `try` does not prevent
+    /// this.
     fn defer_where(&mut self, condition: Register) -> Lowered<()> {
         let rows = self.within(condition)?;
         if self.bits(rows) != Some(0) {
@@ -169,7 +171,7 @@ impl Lowerer<'_> {
         Ok(())
     }
 
-    /// Begins a loop's body. `ty` is the type of the step's columns.
+    /// Starts lowering a loop's body. `ty` is the type of the [`STEP_COLUMNS`](crate::STEP_COLUMNS).
     fn open_loop(&mut self, call: LoopCall<'_>, ty: RegisterType, initial: &[Register]) -> Lowered<OpenLoop> {
         self.effects.defers = true;
         self.loops.open.push(self.loops.bounds.steps(call.id()));
@@ -189,9 +191,10 @@ impl Lowerer<'_> {
         })
     }
 
-    /// Removes the null flags of the variables that a loop mentions, and counts the fuel of its constants.
+    /// Rebinds the variables that a loop uses without their null flags, deferring the rows in which one is null. Also
+    /// adds the fuel for the loop's constant strings and tuples to [`Loops::fuel`].
     fn capture(&mut self, call: LoopCall<'_>) -> Lowered<()> {
-        // An index does not copy its tuple, so it does not count as a use.
+        // Indexing a tuple does not copy it, so subtract each indexing operation from the tuple's uses.
         let (mut uses, mut bytes) = (BTreeMap::<&str, i64>::new(), 0);
         for node in call.repeated().iter().flat_map(nodes_of) {
             match node.operator() {
@@ -223,7 +226,7 @@ impl Lowerer<'_> {
         Ok(())
     }
 
-    /// Ends a loop's body and calls the loop. Returns the register of the number of steps.
+    /// Finishes a loop's body, and emits the call that runs the loop. The returned register holds the number of steps.
     fn close_loop(
         &mut self,
         call: LoopCall<'_>,
@@ -248,12 +251,13 @@ impl Lowerer<'_> {
         self.free_call(function, &[initial, &invariants].concat(), RegisterType::Int)
     }
 
-    /// Returns a state variable of the loop that was closed last, whose call is `steps`.
+    /// Returns the final value of state variable `index` of the most recently closed loop. `steps` is the register that
+    /// [`Self::close_loop`] returned.
     fn final_state(&mut self, steps: Register, index: usize, ty: RegisterType) -> Lowered<Register> {
         self.free_call(ExpensiveFunction::LoopState(self.loops.lowered.len() as u16 - 1, index as u16), &[steps], ty)
     }
 
-    /// Emits a call that takes no share of the row's fuel.
+    /// Emits a call that consumes no fuel, and so is not counted when the row's fuel is divided among the calls.
     fn free_call(
         &mut self,
         function: ExpensiveFunction,
@@ -265,7 +269,7 @@ impl Lowerer<'_> {
         Ok(register)
     }
 
-    /// Lowers the call of a function that is not a special form.
+    /// Lowers an indexing operation or an ordinary function call. The caller handles special forms such as `if`.
     pub(super) fn index_or_call(&mut self, node: &Node, function: &str, argument: &Node) -> Lowered<Term> {
         match self.formula.index_call(node) {
             Some(call) => self.element(call.name, call.base, call.index),

@@ -93,8 +93,8 @@ impl<'a> Lowerer<'a> {
         self.select(is_int, int_result, float_result)
     }
 
-    /// Lowers `min` or `max` over a mix of ints and floats. If the best int equals the best float, the result is the
-    /// float. If the float is NaN, the result is the int.
+    /// Lowers `min` or `max` over a mix of ints and floats, by reducing each type separately and comparing the two
+    /// results. A tie gives the float. If the float is NaN, the result is the int.
     pub(super) fn mixed_extreme(
         &mut self,
         lowering: Lowering,

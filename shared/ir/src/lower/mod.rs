@@ -5,7 +5,7 @@
 //! - [`builder`] emits instructions, and [`guards`] keeps them from failing in rows that do not evaluate them.
 //! - [`control`], [`nulls`] and [`variables`] lower branches, `try`, null propagation and assignments.
 //! - [`operators`] lowers operators, and [`mixed`] handles numbers that are an int or a float depending on the row.
-//! - [`loops`] lowers loops and indexes, and [`cells`] the conversions of spreadsheets.
+//! - [`loops`] lowers loops and indexing, and [`cells`] lowers the conversions of spreadsheet cells.
 //! - [`functions`] dispatches calls to [`numbers`], [`dates`], [`decimals`], [`tables`], [`texts`] and [`calls`].
 
 mod builder;
@@ -108,7 +108,8 @@ impl TypedFormula {
             // that the engine would not count, so this formula is not lowered.
             return untyped("it has strings, assignments and try");
         }
-        // The engine counts no fuel for constants in loops, so a formula's other strings get the whole fuel limit.
+        // The engine charges no fuel for constants in loops. If the formula has other strings, those may use the whole
+        // fuel limit, so its loops must need no fuel.
         let has_texts = lowerer.effects.has_texts || lowerer.builder.has_tests();
         if lowerer.loops.fuel > if has_texts { 0 } else { formula.fuel_max() / 2 } {
             return untyped("the strings and tuples in its loops may exceed fuel_max");

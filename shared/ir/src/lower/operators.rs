@@ -38,7 +38,7 @@ impl Lowerer<'_> {
         }
     }
 
-    /// With the profile for end users, makes the rows fail in which an int or float `divisor` is zero.
+    /// In the end-user profile, fails each row in which an int or float `divisor` is zero.
     pub(super) fn check_divisor(&mut self, divisor: Register) -> Lowered<()> {
         let ty = self.ty(divisor);
         if !self.formula.is_end_user() || !matches!(ty, RegisterType::Int | RegisterType::Float) {

@@ -47,7 +47,7 @@ fn quantiles(p: &Strip, mean: &Strip, success: &Strip) -> Strip {
             select(is_covered & (count >= EXPANDED_COUNT_MIN) & (x - error > count), count, f64::NAN)
         });
     }
-    // The sums might never exceed a probability that is too near 1.
+    // Skip probabilities very close to 1, because the rounded cumulative sum might never exceed them.
     let open = stage!(p, mean, count -> select(count.is_nan() & (mean < SUMMED_MEAN_MAX), p, 0.0));
     let rows = open.rows_in(2.0 * SUM_MARGIN..1.0 - 2.0 * SUM_MARGIN);
     if !rows.is_empty() {

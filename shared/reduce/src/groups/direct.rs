@@ -179,7 +179,7 @@ impl DirectIndex {
     pub(super) fn groups_of(&mut self, cells: &[u32], look_up: impl FnOnce(&[usize]) -> Vec<u32>) -> Vec<u32> {
         let known = |array: &[u32]| cells.iter().map(|cell| array[*cell as usize]).collect::<Vec<u32>>();
         let left_out = self.cells.len() as u32 - 1;
-        // The array is empty after a change of the dictionaries, which small files cause in every block.
+        // Skip the lookup if the array is empty. A dictionary change clears it, in every block if the files are small.
         if self.filled > 0 {
             let groups = known(&self.cells);
             let is_new = |any, (group, cell): (&u32, &u32)| any | (*group == NO_GROUP) & (*cell != left_out);

@@ -436,7 +436,7 @@ mod tests {
         }
     }
 
-    /// Returns a file that was counted at time 1.
+    /// Returns a part whose rows were counted when its modification time was 1.
     fn part(modified: i64, rows: u64) -> TablePart {
         let version = |modified| FileVersion::from_stat(100, modified, 0);
         let place = PartLocation::Shared { path: "a".into(), version: Some(version(modified)) };

@@ -28,7 +28,7 @@ pub struct ScannedTable {
     pub is_dataset: bool,
 }
 
-/// The rows that one block has in one file.
+/// The part of a block that lies in one file.
 #[derive(Clone, Debug)]
 pub(super) struct BlockSegment {
     /// The file's index in the table.
@@ -36,7 +36,8 @@ pub(super) struct BlockSegment {
     /// The number of rows in earlier files.
     pub rows_before: u64,
     pub rows: Range<u64>,
-    /// Begins at a record. If the block begins in an earlier file, it begins at 0, before the header.
+    /// The byte range in the file. It starts at a record, or at 0, before the header, if the block began in an earlier
+    /// file.
     pub bytes: Range<u64>,
     /// The line number at the start of `bytes`.
     pub line: u64,
@@ -95,7 +96,7 @@ impl ScanCursor {
         Ok(CursorFile { len: bytes.source()?.len(), bytes, indexer })
     }
 
-    /// Returns the size of a read that ends shortly after a block, because the bytes after the block are copied.
+    /// Returns a read size that ends just past a block boundary, because the bytes past the boundary must be copied.
     fn read_bytes(&self) -> usize {
         let pending = (self.segment.bytes.end - self.segment.bytes.start) as usize;
         let wanted = FILE_READ_BYTES.next_multiple_of(self.block_bytes) + self.block_bytes / 64;

@@ -11,16 +11,16 @@ use quipu_spec::BLOCK_ROWS;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Which blocks the range of a shard stands for.
+/// How a shard's range maps to the table's blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlockOrder {
-    /// The blocks of these rows, which the scan has already read.
+    /// The range holds the numbers of rows that the scan has already read.
     Fixed,
     /// Each [`BLOCK_ROWS`] of the range are a ticket, which is bound to the table's next block when it is first used.
     /// Concurrent shards of any length thus share one position in the table, and a repeated shard gets the same blocks.
     ///
-    /// A range may be split, but not joined with another. Its blocks then ascend, and its tickets without a block come
-    /// last.
+    /// A range may be split, but never merged with another. This keeps its blocks in ascending order, and its unbound
+    /// tickets last.
     Interleaved,
 }
 

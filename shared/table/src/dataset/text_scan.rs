@@ -1,7 +1,7 @@
 //! Reads a table of local text files once, for all shards of a job in this process.
 //!
 //! One cursor cuts the text into blocks, which numbers the rows, and each block stays in memory until a shard takes it.
-//! Any thread may advance the cursor. The positions of all blocks are recorded, so a block that is needed a second time,
+//! Any thread may advance the cursor. The positions of all blocks are recorded, so a block that is needed again,
 //! or that did not fit into memory, is read from its files.
 
 use super::scan_buffers::ScanBuffers;
@@ -32,9 +32,9 @@ pub struct TextScan {
 pub struct ScanProgress {
     /// The number of rows in complete blocks.
     pub rows: u64,
-    /// The approximate length of those rows.
+    /// The approximate size of the complete blocks in bytes.
     pub bytes: u64,
-    /// Whether these are all rows of the table.
+    /// Whether the whole table has been read.
     pub is_complete: bool,
     /// Whether [`TextScan::stop`] was called.
     pub is_stopped: bool,
@@ -129,7 +129,7 @@ impl TextScan {
             if state.progress.is_exhausted() {
                 return None;
             }
-            // The reading thread serves the waiting threads first, so that the cursor does not rest while one wakes up.
+            // The reading thread leaves blocks to the waiting threads first, so that reading continues while they wake.
             let reserved = if (1..READS_FOR_OTHERS_MAX).contains(&reads) { state.waiting } else { 0 };
             if state.progress.unclaimed() > reserved || state.progress.has_ended() {
                 let block = state.progress.claimed;
@@ -180,7 +180,7 @@ impl TextScan {
         own.iter().map(|segment| (segment.clone(), kept.remove(&segment.rows.start))).collect()
     }
 
-    /// Returns the length that rows which have been read have in their files.
+    /// Returns the size in the files of the segments that overlap `rows`. Counts only segments that have been read.
     pub fn bytes_of(&self, rows: &Range<u64>) -> u64 {
         overlapping(&self.state.lock().segments, rows).iter().map(|own| own.bytes.end - own.bytes.start).sum()
     }

@@ -127,7 +127,7 @@ impl BookReader<'_> {
 fn matrix_pairs(text: &str) -> Option<Vec<Correlation>> {
     /// The maximum number of variables that a sample can correlate.
     const NAMES_MAX: usize = 64;
-    /// The difference up to which two cells are equal. Other programs round the halves of a matrix differently.
+    /// The tolerance for comparing cells. Other programs may round a matrix's upper and lower triangles differently.
     const TOLERANCE: f64 = 1e-12;
     let mut reader = csv::ReaderBuilder::new().trim(csv::Trim::All).from_reader(text.as_bytes());
     let header = reader.headers().ok()?.clone();

@@ -182,7 +182,7 @@ impl DispatcherState {
             return lines;
         }
         let mut own = if self.is_waiting(job, Stage::Rows) { Vec::new() } else { self.core.explain(job) };
-        // The scheduler's first line would count tickets.
+        // Replace the scheduler's first line, because it counts tickets instead of rows.
         if let (Some(line), Some(entry)) = (own.first_mut(), self.ctx.job(job).filter(|entry| entry.leases_tickets())) {
             *line = format!("{} rows are done; the table is still being read", entry.view().rows_done);
         }

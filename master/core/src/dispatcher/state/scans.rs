@@ -12,9 +12,9 @@ use quipu_scheduler::{JobOutcome, SchedulerEvent};
 use quipu_spec::ids::JobId;
 use std::sync::Arc;
 
-/// Corrects the scheduler's outcome of a job with a scan. The scheduler takes an error of the scan for the end of the
-/// table, so that an earlier failed row is reported instead, however far the scan has run ahead. With tickets, it knows
-/// neither the failed rows nor the row count.
+/// Corrects the outcome that the scheduler reports for a job with a scan. The scheduler sees a scan error as the end of
+/// the table, so that an earlier failed row takes precedence however far the scan has read ahead. If the job leases
+/// tickets, the scheduler knows neither the failed rows nor the row count.
 pub(super) fn outcome_of(entry: &JobEntry, outcome: JobOutcome) -> Result<JobOutcome, ServiceError> {
     let (Some(scan), JobOutcome::Succeeded) = (&entry.scan, &outcome) else { return Ok(outcome) };
     let (has_tickets, rows_total, unreadable) =
@@ -31,7 +31,7 @@ pub(super) fn outcome_of(entry: &JobEntry, outcome: JobOutcome) -> Result<JobOut
 }
 
 impl DispatcherState {
-    /// Reads on in a job's table in the background, if its next leases need that.
+    /// Starts reading ahead in a job's table in the background, if the next leases need more rows.
     pub(super) fn read_ahead(&self, entry: &Arc<JobEntry>) {
         let epoch = self.ctx.epoch;
         if let Some(scan) = entry.scan.clone()
@@ -64,9 +64,10 @@ impl DispatcherState {
         }
     }
 
-    /// Follows the scan when a shard of tickets ends, and returns whether the job has such shards.
+    /// Calls [`Self::follow_scan`] after a shard ends, if the job leases tickets. Returns whether it does.
     ///
-    /// A failed row stops the scan, but no shard: any of them may have an earlier block, with an earlier failure.
+    /// With `fail_fast`, a failed row stops the scan. Running shards continue, because they may find an earlier
+    /// failure.
     pub(super) fn follow_tickets(&mut self, job: JobId, has_failed_row: bool) -> bool {
         let Some(entry) = self.ctx.job(job).filter(|entry| entry.leases_tickets()) else { return false };
         if has_failed_row && entry.admitted.plan.fail_fast {

@@ -44,7 +44,7 @@ fn sample(draw: &str, rows: u64) -> JobSpec {
 }
 
 fn cases() -> Vec<(String, Vec<JobSpec>)> {
-    // The second argument of these functions has a digest of its own.
+    // Two-argument calls of these functions have separate digests, which are added below.
     let rounding = ["floor", "ceil", "trunc"];
     let calls = |name| {
         let lists = ["x", "x, y", "x, y, 2"].iter().take(if rounding.contains(&name) { 1 } else { 3 });
@@ -65,7 +65,7 @@ fn cases() -> Vec<(String, Vec<JobSpec>)> {
     cases
 }
 
-/// Returns `None` for a call with the wrong arguments.
+/// Runs a job and returns its output and tier. Returns `None` if it does not compile, as when arguments are invalid.
 fn run(spec: JobSpec, tier: TierChoice) -> Option<(Vec<u8>, EvalTier)> {
     let spec = JobSpec { on_error: OnError::Null, format: RowFormat::Ndjson, ..spec };
     let program = JobProgram::compile(&spec, &FormulaLimits::default(), tier).ok()?;

@@ -93,11 +93,11 @@ fn out_of_memory_error_names_its_limit() {
 
 #[test]
 fn computed_strings_count_against_the_memory_budget() {
-    // A function of a single text value is computed only once.
+    // The result fits the budget, because a function of a column with one distinct string is computed only once.
     let program = long_rows(4_096, "str::to_uppercase(text)", RowFormat::Plain, vec![Reduction::Count]);
     assert_eq!(run(&program, 0..4_096, &memory(150 * MEGABYTE)).unwrap().rows, 4_096);
     let program = long_rows(4_096, "text + str::from(n)", RowFormat::Plain, vec![Reduction::Count]);
-    // 123 MB are reserved for the block's own texts, and the values take as much.
+    // The block's input strings take 123 MB, and the computed strings take another 123 MB.
     assert!(run(&program, 0..4_096, &memory(150 * MEGABYTE)).is_err());
     assert_eq!(run(&program, 0..4_096, &memory(260 * MEGABYTE)).unwrap().rows, 4_096);
 }

@@ -11,7 +11,7 @@ use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, JobSpec, OnError, Scalar};
 use std::sync::Arc;
 
-/// Defines a function of a module that is given as text.
+/// Returns the definition of a function that `module` exports. `module` is in the WebAssembly text format.
 fn define(signature: &str, module: &str) -> String {
     define_module(signature, &wat::parse_str(module).expect("a module"))
 }
@@ -33,7 +33,7 @@ fn define_with_body(body: &str) -> String {
     define("f(int) -> int", &format!("(module (memory 1) (func (export \"f\") (param i64) (result i64) {body}))"))
 }
 
-/// Counts its calls, in a global and in memory.
+/// A module whose function counts its own calls, both in a global and in memory.
 const COUNTER: &str = r#"(module (memory 1) (global $calls (mut i64) (i64.const 0))
     (func (export "count") (param i64) (result i64)
         (global.set $calls (i64.add (global.get $calls) (i64.const 1)))

@@ -1,4 +1,4 @@
-//! Formulas that must have an intermediate representation.
+//! Tests that certain formulas are lowered to the intermediate representation.
 
 use quipu_engine::Plan;
 use quipu_formula::{Definitions, Formula, FormulaError, FormulaLimits};
@@ -49,6 +49,6 @@ fn lookups_in_tuples_of_numbers_are_vectorised() {
     for text in [SET, "interpolate(y, (0, 1), (x, 2), (3, 4))", "lookup(x, (1, 2), (2, 2.5), 0)"] {
         assert_eq!(plan(text).facts().because, None, "{text}");
     }
-    // The plan has only comparisons, and costs no more than they do.
+    // The membership test is lowered to plain comparisons, so it must be cheap.
     assert!(plan(SET).facts().cost_ns < 1.0, "{:?}", plan(SET).facts());
 }

@@ -20,7 +20,7 @@ fn with_errors(query: Query, reduce: &str) -> Query {
     Query { errors: true, reduce: vec![reduce.to_owned().into()], ..query }
 }
 
-/// Runs a query in shards of `blocks` blocks, the last one first. Returns the lines of its output.
+/// Runs a query in shards of `blocks` blocks, in reverse shard order. Returns the lines of the output.
 fn lines(query: &Query, blocks: u64) -> Vec<Value> {
     let spec = lower_without_row_limit(query).unwrap();
     let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
@@ -38,7 +38,7 @@ fn error_bar(results: &Value, name: &str) -> [f64; 3] {
     error_columns(name).map(|column| results[column].as_f64().unwrap())
 }
 
-/// Returns, for each result, in how many of 1,000 seeds its interval contains the true value.
+/// Runs `query` with 1,000 seeds, and counts how often each result's confidence interval contains its true value.
 fn coverage<const N: usize>(query: &Query, truths: [(&str, f64); N]) -> [u32; N] {
     let mut counts = [0; N];
     for seed in 0..1_000 {
@@ -97,7 +97,7 @@ fn ishigami(offset: &str) -> Query {
     analysis(&format!("{offset} + sin(a) + 7.0 * sin(b)^2 + 0.1 * c^4 * sin(a)"), &draws)
 }
 
-/// Checks the name, the first-order index and the total index of the first inputs.
+/// Asserts that the leading output rows have the `expected` input names, first-order indices and total indices.
 fn assert_indices(query: &Query, expected: &[(&str, [f64; 2])]) {
     let rows = lines(query, 100);
     for (index, (input, indices)) in expected.iter().enumerate() {

@@ -49,7 +49,7 @@ impl UnsignedUploads {
         self.store.get().is_none()
     }
 
-    /// Uploads an unsigned body. If the store refuses it and accepts the request `signed`, all further bodies are signed:
+    /// Uploads an unsigned body. If the store refuses it and accepts the `signed` request, later bodies are signed:
     /// a bucket's policy may require that, and some stores do not support the CRC checksum.
     pub(crate) async fn put(
         &self,
