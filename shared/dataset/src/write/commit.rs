@@ -28,14 +28,14 @@ impl DatasetWriter {
     /// the run is already committed.
     pub(super) fn check(&self) -> Result<Option<Vec<String>>, DatasetError> {
         let dir = &self.dir;
-        let (seen, (surroundings, private)) =
-            dir.read_both(|| dir.manifest(), || dir.read_both(|| self.surroundings(), || dir.list(Selection::Private)));
+        let (seen, (nearby, private)) =
+            dir.read_both(|| dir.manifest(), || dir.read_both(|| self.nearby_data(), || dir.list(Selection::Private)));
         let manifest = seen?.manifest;
         if self.is_in(&manifest)? {
             return Ok(None);
         }
         self.manifest_after(&manifest)?;
-        let mut warnings = self.check_overlap(&manifest, &surroundings?)?;
+        let mut warnings = self.check_overlap(&manifest, &nearby?)?;
         warnings.extend(self.column_warning(&manifest));
         // Workers test conditional writes themselves. If this client were killed during that test, no job would exist
         // to remove the test's object.
@@ -235,7 +235,7 @@ impl DatasetWriter {
         // Check for overlaps here, because only now are the replaced partitions known. In an object store,
         // `WorkerRun::recheck` skips its own overlap check and relies on this call.
         if self.mode.replaces_rows() || (self.is_on_worker && is_url(&self.dir.root)) {
-            self.check_overlap(manifest, &self.surroundings()?)?;
+            self.check_overlap(manifest, &self.nearby_data()?)?;
         }
         self.dir.prepare_publication(&self.staged_files(inventory))
     }

@@ -52,7 +52,7 @@ struct OuterDataset {
 }
 
 /// The existing data that may overlap a run's directory: an enclosing dataset, and the files in the directory.
-pub(super) struct Surroundings {
+pub(super) struct NearbyData {
     outer: Option<OuterDataset>,
     /// The files that readers would find in the directory. Empty if the run does not look for them.
     visible: Vec<StoredFile>,
@@ -86,20 +86,20 @@ pub fn output_file_warning(path: &str) -> Option<String> {
 
 impl DatasetWriter {
     /// Reads what [`Self::check_overlap`] needs from the storage.
-    pub(super) fn surroundings(&self) -> Result<Surroundings, DatasetError> {
+    pub(super) fn nearby_data(&self) -> Result<NearbyData, DatasetError> {
         // A worker skips the search for other files when it appends, because for an append they cause only warnings,
         // which a worker cannot show.
         if !self.lists_other_files || (self.dir.is_confined() && self.mode == CommitMode::Append) {
-            return Ok(Surroundings { outer: dataset_above(&self.dir), visible: Vec::new() });
+            return Ok(NearbyData { outer: dataset_above(&self.dir), visible: Vec::new() });
         }
         let list = || self.dir.list_data(Selection::Visible, &self.splitter.partition_by);
         let (outer, visible) = self.dir.read_both(|| dataset_above(&self.dir), list);
-        Ok(Surroundings { outer, visible: visible? })
+        Ok(NearbyData { outer, visible: visible? })
     }
 
     /// Checks for other tables that overlap the run's directory. Fails if readers would get wrong rows after the
     /// commit, and returns warnings for less severe overlaps.
-    pub(super) fn check_overlap(&self, manifest: &Manifest, found: &Surroundings) -> Result<Vec<String>, DatasetError> {
+    pub(super) fn check_overlap(&self, manifest: &Manifest, found: &NearbyData) -> Result<Vec<String>, DatasetError> {
         let mut overlaps = Vec::from_iter(found.outer.as_ref().map(|outer| self.overlap_with(outer, manifest)));
         overlaps.extend(self.other_files(manifest, &found.visible)?);
         match overlaps.iter().find(|overlap| self.refuses(overlap)) {
