@@ -1,8 +1,8 @@
 //! Tests of shards with unexpectedly long rows under a small memory budget.
 
 mod digests;
-#[cfg(feature = "wasm")]
 mod loops;
+#[cfg(feature = "wasm")]
 mod modules;
 mod plans;
 mod pruning;
