@@ -115,6 +115,9 @@ def datasets(root):
         assert ids(f"{root}/{form}") == list(range(9000))
         assert ids(f"'{root}/{form}/k=*/*.{form}'", "--where 'k == 1'") == list(range(1, 9000, 3))
         assert "--overwrite" in quipu(write, 65)
+    for depth in [0, 3, 4, 9]:
+        refusal = quipu(f"{numbers(5)} -o {root}/csv/k=1/{'below/' * depth}", 65)
+        assert f"is a partition of the dataset in {root}/csv/" in refusal
     for writer in [begin(f"{numbers(10)} -o {root}/race/ --append") for _ in range(4)]:
         finish(writer)
     assert ids(f"{root}/race/") == sorted(4 * list(range(10))), "no run that appends is lost"

@@ -61,10 +61,15 @@ pub(super) struct NearbyData {
 /// Returns the innermost dataset above `dir` whose readers would also read `dir`.
 fn dataset_above(dir: &DatasetDir) -> Option<OuterDataset> {
     let visible = Vec::from_iter(dir.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden)));
-    // Skip any ancestor whose manifest can't be read, because the user may have no access to the parent directories.
     let read = |(outer, path): &(DatasetDir, String)| {
-        let manifest = outer.manifest().ok()?.manifest;
-        manifest.has_dataset().then(|| OuterDataset { root: outer.root.clone(), path: path.clone(), manifest })
+        let manifest = match outer.manifest() {
+            Ok(seen) if seen.manifest.has_dataset() => seen.manifest,
+            // A damaged or oversized manifest still marks a dataset.
+            Err(DatasetError::InvalidData { .. }) => Manifest::default(),
+            // Ignore other errors, because the user may have no access to the parent directories.
+            _ => return None,
+        };
+        Some(OuterDataset { root: outer.root.clone(), path: path.clone(), manifest })
     };
     let at_once = if is_url(&dir.root) { MANIFESTS_AT_ONCE } else { 1 };
     visible.chunks(at_once).find_map(|some| in_parallel(some, at_once, read).into_iter().flatten().next())
