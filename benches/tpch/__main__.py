@@ -83,7 +83,7 @@ def suite() -> list[jobs.Job]:
         every = trips.trips(trip_tables(), polars)
     elif args.suite == "files":
         months = trip_tables() / "months"
-        every = trips.files(generated("files", lambda data: trips.write_files(data, months)), months, polars)
+        every = trips.files(generated("layouts", lambda data: trips.write_files(data, months)), months, polars)
     elif args.suite == "variations":
         data = generated("orders", lambda data: variations.write_orders(data, args.scale, polars))
         every = variations.variations(data, polars)

@@ -41,9 +41,9 @@ def month_of_trips(month: int, rows: int, rng: np.random.Generator) -> pa.Table:
     return pa.table(columns)
 
 
-def write_part(table: pa.Table, path: Path) -> None:
+def write_part(table: pa.Table, path: Path, group_rows: int = 131_072) -> None:
     path.parent.mkdir(exist_ok=True)
-    pq.write_table(table, path, compression="zstd", row_group_size=131_072)
+    pq.write_table(table, path, compression="zstd", row_group_size=group_rows)
 
 
 def write_trips(data: Path, scale: int) -> None:
@@ -56,9 +56,10 @@ def write_trips(data: Path, scale: int) -> None:
 
 
 def write_files(data: Path, months: Path) -> None:
-    """Writes the rows of the twelve months again, as one file and as 1,000 files."""
+    """Writes the twelve months again: as one file, as 1,000 files, and as one file with their row groups."""
     table = pq.read_table(months)
     write_part(table, data / "one.parquet")
+    write_part(table, data / "small-groups.parquet", len(table) // 1000)
     for number, (start, end) in enumerate(pairwise(len(table) * part // 1000 for part in range(1001))):
         write_part(table[start:end], data / f"thousand/{number:03}.parquet")
 
@@ -68,7 +69,12 @@ def tips(name: str, path: Path, pl: Polars) -> Job:
 
 
 def files(data: Path, months: Path, pl: Polars) -> list[Job]:
-    tables = {"one file": data / "one.parquet", "12 files": months, "1,000 files": data / "thousand"}
+    tables = {
+        "one file": data / "one.parquet",
+        "12 files": months,
+        "1,000 files": data / "thousand",
+        "one file with 1,000 row groups": data / "small-groups.parquet",
+    }
     return [tips(name, path, pl) for name, path in tables.items()]
 
 
