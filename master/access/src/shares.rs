@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn renewals_and_operators_evict_permits_that_ordinary_claims_cannot() {
+    fn renewal_and_operator_claims_can_evict_when_share_claims_cannot() {
         let mut shares = Test::new(2);
         for name in 0..2 {
             acquire(&mut shares, ("many", 1), Claim::Share, name, name.into());

@@ -228,7 +228,7 @@ async fn compiled_batch_runs_inline_while_it_is_cheap() {
 }
 
 #[tokio::test]
-async fn absent_variable_is_unknown_where_the_formula_needs_it() {
+async fn declared_variable_without_a_value_is_an_error_only_if_required() {
     let evaluations = json!([
         {"formula": "coalesce(a, 2) * b", "variables": {"b": 3}},
         {"formula": "coalesce(a, 2) * b", "variables": {"b": null}},

@@ -68,7 +68,7 @@ fn invalid_loops_are_refused_before_evaluation() {
 }
 
 #[test]
-fn unchecked_evaluation_enforces_the_limit() {
+fn loop_work_limit_is_enforced_without_a_prior_check() {
     assert_eq!(eval_with("for(k, n, 1)", &[("n", Int(i64::MAX))]).unwrap_err().code, ErrorCode::TooMuchWork);
 }
 
@@ -150,7 +150,7 @@ fn search(lo: f64, hi: f64, f: impl Fn(f64) -> f64) -> (f64, u64) {
 }
 
 #[test]
-fn root_search_finds_any_jump_within_its_step_limit() {
+fn root_search_locates_the_discontinuity_of_a_step_function() {
     for jump in [-1e308, -1.0, 0.0, 5e-324, 1e-200, 0.3, f64::MAX] {
         assert_eq!(search(f64::MIN, f64::MAX, |x| if x < jump { -2.0 } else { 1.0 }).0, jump);
     }

@@ -29,7 +29,7 @@ mod tests {
     use std::sync::Barrier;
 
     #[test]
-    fn both_calls_are_in_progress_at_the_same_time() {
+    fn concurrently_runs_its_two_closures_in_parallel() {
         let barrier = Barrier::new(2);
         let call = |result| {
             barrier.wait();

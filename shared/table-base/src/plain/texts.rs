@@ -126,7 +126,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoding_preserves_similar_texts(words in proptest::collection::vec("a{0,21}[\\x00aé]{0,2}", 0..80)) {
+        fn strings_with_a_common_prefix_are_read_unchanged(words in proptest::collection::vec("a{0,21}[\\x00aé]{0,2}", 0..80)) {
             assert_eq!(read(&words), words.iter().collect());
         }
     }

@@ -147,7 +147,7 @@ fn end_opening_reports_whether_the_job_was_cancelled() {
 }
 
 #[test]
-fn end_concluding_reports_whether_the_job_was_cancelled() {
+fn leaving_the_concluding_phase_reports_a_deferred_cancellation() {
     assert!(!in_state("concluding").end_concluding(JOB).expect("a conclusion").is_cancelled);
     let mut phases = in_state("concluding");
     phases.defer_cancellation(JOB);

@@ -274,7 +274,7 @@ fn worker_on_the_wrong_storage_is_detected_before_any_job() {
 }
 
 #[test]
-fn unshared_output_directory_is_no_fault_without_a_job() {
+fn storage_checks_are_idle_without_a_job_even_if_output_is_unshared() {
     let mut world = without_master(&[]);
     world.roots = vec!["/out/".into()];
     world.restart();

@@ -53,7 +53,7 @@ fn indexed_draw_equals_separately_declared_elements() {
 }
 
 #[test]
-fn each_element_is_stratified() {
+fn element_of_an_indexed_draw_is_stratified() {
     for method in [SampleMethod::Latin, SampleMethod::Sobol] {
         let strata = run(&sample("int(z[700] * 256)", &["z[1200]=uniform(0,1)"], method), TierChoice::Auto, 0..ROWS);
         assert_eq!(BTreeSet::from_iter(strata.lines()).len(), 256, "{method:?}");

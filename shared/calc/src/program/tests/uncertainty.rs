@@ -120,7 +120,7 @@ fn ishigami_indices_match_the_closed_form_at_any_offset() {
 
 #[test]
 #[ignore = "takes several seconds without optimisation"]
-fn intervals_of_indices_cover_the_true_values() {
+fn confidence_intervals_cover_the_true_sobol_indices() {
     let query = Query { rows: Some(1_024), ..analysis("a * b", &["a=uniform(0,1)", "b=uniform(0,1)"]) };
     assert_nominal(&coverage(&query, [("first_order", 3.0 / 7.0), ("total_order", 4.0 / 7.0)]));
 }

@@ -193,7 +193,7 @@ short_and_long! {
 }
 
 #[test]
-fn count_expansion_is_within_half_its_error_bound_at_the_steps() {
+fn discrete_quantile_expansion_is_within_half_its_error_bound() {
     let mut words = Words::new(1);
     for _ in 0..50_000 {
         let variance_max = pick(&mut words, &[11.0, SUMMED_MEAN_MAX, 9e5]);
