@@ -106,7 +106,8 @@ pub(crate) fn keep_arguments(
     if let Some(held) = held_windows(reader, level)
         && let Some(arguments) = HeldArguments::new(pass, &output, &held.budget)?
     {
-        // The master lists a run for each shard that it has accepted, so a small run stands for the columns.
+        // The columns stay in memory, but the master expects a run from every accepted shard. Write a placeholder run
+        // with only the failures and the row count.
         run.write(failure_chunks(&output)?)?;
         run.write(vec![(HELD_KEY, output.rows.to_le_bytes().into())])?;
         held.arguments.lock().insert(run.id(), Arc::new(arguments));

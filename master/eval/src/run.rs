@@ -134,7 +134,8 @@ impl Binding<'_> {
 
     /// Returns the first of `rows` whose types differ from this binding's, or `rows.end`.
     fn takes_until(&self, rows: Range<usize>) -> usize {
-        // A search by columns is faster, but may look far beyond the end of a short run.
+        // Check the first rows one by one. Scanning column by column is faster, but may read far past the first row
+        // whose types differ.
         let probed = rows.end.min(rows.start + PROBED_ROWS);
         (rows.start..probed).find(|row| !self.takes(*row)).unwrap_or_else(|| {
             self.variables.iter().fold(rows.end, |end, variable| variable.alike_until(probed..end, self.first_row))
@@ -157,8 +158,8 @@ impl Binding<'_> {
     }
 }
 
-/// One turn of a request. A method that returns `None` ends the turn; the next one resumes at the first evaluation
-/// without an outcome.
+/// One time slice (turn) of a request's evaluation. A method that returns `None` ends the turn, and the next turn
+/// resumes at the first evaluation without an outcome.
 struct Turn<'a> {
     engine: &'a EvalEngine,
     request: &'a EvalRequest,

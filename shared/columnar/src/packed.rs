@@ -16,7 +16,7 @@ use std::ops::Range;
 /// Size of the prefix that holds the length of the table of contents.
 const LENGTH_BYTES: usize = 4;
 
-/// The table of contents at the start of a packing.
+/// The table of contents at the start of a packed file.
 #[derive(Serialize, Deserialize)]
 struct Contents {
     file_bytes: u64,

@@ -49,7 +49,8 @@ pub(super) fn significant(x: f64) -> f64 {
 }
 
 impl Formula {
-    /// Returns whether a null variable may count as a blank cell, whose value depends on the variable's type.
+    /// Returns whether the formula uses spreadsheet semantics, in which a null variable may count as a blank cell. The
+    /// value of a blank cell depends on the variable's type.
     pub fn reads_cells(&self) -> bool {
         self.functions().iter().any(|name| name.starts_with(MODULE))
     }

@@ -29,8 +29,8 @@ const PAUSE: usize = 16 * WINDOW;
 /// The bytes of a window, and those of a short element at its end.
 type WindowBytes = [u8; WINDOW + SHORT];
 
-/// For each position of a window, the step that would begin there: a short literal, a short copy that does not overlap
-/// its source, or a literal of at most four bytes and such a copy.
+/// The decoding step that would begin at each position of a window. A step is a short literal, a short copy, or a
+/// literal of at most four bytes followed by a short copy. The copy must not overlap its source.
 struct Steps {
     /// The bytes in the stream, or 0 if no step begins here.
     size: [u8; WINDOW],

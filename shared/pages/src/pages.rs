@@ -31,7 +31,8 @@ use std::sync::Arc;
 /// Pages of at least this size are cached for the next shard, which may begin within them. Decompressing a page of this
 /// size again takes longer than most shards take to run.
 const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
-/// Smaller pages of at least this size are cached only if they cross a shard's boundary, and only until they are used.
+/// Pages between this size and `KEPT_BYTES_MIN` are cached only if they cross a shard's boundary, and only until they
+/// are used.
 const SPLIT_BYTES_MIN: u32 = 128 * 1024;
 /// A column chunk of a local file is read at once if it has at most this size. Otherwise each page takes two reads.
 const SMALL_CHUNK_BYTES_MAX: u64 = 32 * 1024;

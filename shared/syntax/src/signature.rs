@@ -99,7 +99,7 @@ impl CallForm {
         Self { parameters, required: types.len(), repeated: None }
     }
 
-    /// Returns the fewest arguments that the form takes.
+    /// Returns the minimum number of arguments of this signature.
     pub fn required(&self) -> usize {
         self.required
     }

@@ -58,7 +58,7 @@ impl TypeSet {
         self & others != Self::NONE
     }
 
-    /// Returns whether every type is among `others`.
+    /// Returns whether this set is a subset of `others`.
     pub fn is_always(self, others: Self) -> bool {
         self | others == others
     }

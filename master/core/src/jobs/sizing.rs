@@ -208,7 +208,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         }
         JobKind::Map { .. } if is_sorted => PULLED_COLUMNAR_ROWS,
         JobKind::Map { .. } if in_columns => target_rows.max(COLUMNAR_ROWS),
-        // The master merges each group once for every shard that has it.
+        // Use larger shards for grouped jobs, because the master merges a group once per shard that contains it.
         JobKind::Map { .. } if !spec.by.is_empty() => 4 * target_rows,
         JobKind::Map { .. } => target_rows,
         JobKind::Sweep { .. } | JobKind::Sample { .. } if reduces => u64::MAX,

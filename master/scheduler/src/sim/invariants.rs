@@ -374,7 +374,7 @@ fn closed_worker_left_a_cancel_unanswered(ledger: &Ledger, effect: &Effect) -> b
     })
 }
 
-/// The timer is armed only if it is not armed yet, or for an earlier time.
+/// A timer that is already armed may only be rearmed for an earlier time.
 fn timer_is_armed_only_to_come_earlier(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::ArmTimer(at) = effect else { return true };
     ledger.armed_at.is_none_or(|armed_at| *at < armed_at)

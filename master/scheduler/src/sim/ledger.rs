@@ -85,7 +85,7 @@ pub(super) struct SeenJob {
     pub records: BTreeMap<u64, (u64, ShardId)>,
     /// The lowest recorded failed row, if it ends the job.
     pub failing: Option<u64>,
-    /// Ranges of shards; those of older epochs only if recorded.
+    /// The row range of each shard. Shards of earlier epochs are included only if they were recorded.
     pub ranges: BTreeMap<ShardId, (u64, u64)>,
     /// Deaths in this epoch.
     pub deaths: BTreeMap<ShardId, u32>,

@@ -39,7 +39,7 @@ fn low_disk_space_lowers_the_checkpoint_threshold() {
     }
 }
 
-/// A job whose runs are only sizes, and whose keys are all distinct.
+/// A simulated job that models each run by its size alone. All of its keys are distinct.
 #[derive(Default)]
 struct SimulatedJob {
     in_memory: Vec<u64>,

@@ -1,7 +1,8 @@
 //! Divides sorted runs into consecutive ranges of the sort order, without visiting each row.
 //!
-//! Each of `k` runs offers its next `step` rows. The offer with the smallest last key has only rows that are among the
-//! next `k * step`, so it is taken whole. The step shrinks as the range fills, down to one row.
+//! Each round compares the next `step` rows of each of the `k` runs, and takes the chunk with the smallest last key.
+//! All rows of that chunk are among the next `k * step` rows in sort order. `step` shrinks as the range fills, down to
+//! one row.
 
 use super::rows::{SortRows, shortest_start};
 use super::spill::SortFile;

@@ -91,7 +91,8 @@ impl SortSpace for ClientSpace {
             ClientMemory::Own(bytes) => *bytes,
             ClientMemory::Shared { bytes, worker } => {
                 let left = bytes.saturating_sub(worker.as_ref().map_or(0, |budget| budget.used()));
-                // The other half is for the encoder of the output, and for freed memory that the allocator keeps.
+                // Sort in half of the remaining memory. The other half is for the output encoder, and for freed memory
+                // that the allocator keeps.
                 (left / 2).max(SORT_BYTES_MIN).try_into().unwrap_or(usize::MAX)
             }
         }

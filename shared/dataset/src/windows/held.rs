@@ -64,7 +64,7 @@ impl HeldArguments {
     }
 }
 
-/// The values of a scan, for one partition or for all of them.
+/// The in-memory results of a window scan, for one partition or for all partitions.
 pub struct HeldValues {
     /// The values with their chunk keys. Once the scan has finished, the keys ascend.
     pub(super) spans: Vec<(u64, NumberedRows)>,

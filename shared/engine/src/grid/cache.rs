@@ -55,8 +55,9 @@ impl TermCache {
         Some(if self.is_uniform() { rows } else { cached.len() })
     }
 
-    /// Like [`Self::seek`], but covers several stretches of a series. [`Self::values`] then returns one value per
-    /// stretch if the cache is uniform, and otherwise the values of one stretch, which all the stretches share.
+    /// Like [`Self::seek`], but the rows may span several stretches, up to the end of the current series. If the cache
+    /// is uniform, [`Self::values`] then returns one value per stretch. Otherwise all stretches have the same values,
+    /// and it returns those values once.
     pub(super) fn seek_series(&mut self, row: u64, wanted: usize, compute: &mut ComputeTerms<'_>) -> Option<usize> {
         let (rows, stretch) = (rows_until(self.projection.series(), row, wanted), self.stretch() as usize);
         let offset = (row % self.stretch()) as usize;

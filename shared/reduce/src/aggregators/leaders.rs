@@ -48,7 +48,8 @@ impl Leaders {
         (1..=ROWS_MAX).contains(&rows_max).then(|| Self { highest, rows_max, keeps_inputs, ..Self::default() })
     }
 
-    /// Returns the type of a column, and keys that are greater for better values.
+    /// Returns the column's type, and a ranking key for each value. Keys increase with the value if `highest` is set,
+    /// and decrease otherwise.
     fn keys(&self, column: &Column) -> Option<(ColumnType, Vec<u64>)> {
         let flip = if self.highest { 0 } else { u64::MAX };
         let (ty, ints) = match column {

@@ -159,7 +159,7 @@ pub enum Reduction {
     Interval {
         /// The share, from 0 to 1.
         p: f64,
-        /// The end that is the result; by default both, as an object.
+        /// Which end of the interval to return. By default, the result is an object with both ends.
         #[serde(default)]
         end: Option<IntervalEnd>,
     },
@@ -208,7 +208,7 @@ pub enum QuantileMethod {
     Higher,
     /// The nearer value; on a tie, the one of even rank.
     Nearest,
-    /// In place of the quantile, the lower end of its 95 % confidence interval for independent values.
+    /// Gives the lower end of the quantile's 95 % confidence interval, assuming that the values are independent.
     #[serde(rename = "ci_low")]
     CiLow,
     /// The upper end of that interval. An end is infinite if there are too few values.

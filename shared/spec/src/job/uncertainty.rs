@@ -82,6 +82,6 @@ pub enum StopStage {
     Pending,
     /// The job tests the condition for another job. Its only result is `met`.
     Trial,
-    /// The condition holds at no number of draws. The job runs with all of them, and warns.
+    /// No tested number of draws met the condition. The job runs with the maximum number of draws, and warns.
     Unmet,
 }

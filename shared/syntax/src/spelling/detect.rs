@@ -1,4 +1,5 @@
-//! Detects formulas that pass the grammar check but are invalid in the standard syntax, and may therefore be rewritten.
+//! Detects formulas that may be rewritten from another language's syntax: they pass the grammar check, but have no
+//! valid meaning in the standard syntax.
 
 use super::lexer::{self, literal_for};
 use super::operators::is_operator_word;
@@ -9,7 +10,7 @@ use quipu_spec::evaluation::FormulaLimits;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashSet};
 
-/// Returns whether a name may mean something else if it is not a variable.
+/// Returns whether `name` could be read as a literal or as containing an operator, if no variable has that name.
 pub fn is_ambiguous(name: &str) -> bool {
     name.contains(is_other_sign) || literal_for(name).is_some() || name.eq_ignore_ascii_case("not")
 }
@@ -145,7 +146,7 @@ pub(super) fn must_fail(tokens: &[FormulaToken], vocabulary: Vocabulary<'_>) -> 
     level.assigns && level.needs_boolean
 }
 
-/// Returns whether the rewrite found no other spelling, apart from `=` as a comparison.
+/// Returns whether `rewritten` has the same tokens as `standard`, except that `=` may have become `==`.
 pub(super) fn is_same(text: &str, standard: &[FormulaToken], rewritten: &[FormulaToken]) -> bool {
     let is_same = |(a, b): (&FormulaToken, &FormulaToken)| {
         (a.kind, b.kind) == (Kind::Assign, Kind::Equal) || a.spelling(text) == b.spelling(text)

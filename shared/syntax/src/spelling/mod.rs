@@ -87,7 +87,7 @@ pub enum FormulaReading {
 /// Reads the formula that begins at the offset `begin` of `text`. `scanned` is the result of its standard scan.
 ///
 /// # Errors
-/// The text is valid in no spelling, or exceeds a limit.
+/// The text is not valid in any supported syntax, or exceeds a limit.
 pub fn read(
     text: &str,
     begin: usize,

@@ -44,7 +44,7 @@ impl Digits {
         Self { value, float: f64::from(value as i32), divisor, has_point: point != 0, is_valid }
     }
 
-    /// Appends the digits of a whole word.
+    /// Appends the digits of `tail`, which must have been parsed from a full 8-byte word.
     #[inline(always)]
     fn followed_by(self, tail: Self) -> Self {
         let (scale, float_scale) = if tail.has_point { (10_000_000, 1e7) } else { (100_000_000, 1e8) };

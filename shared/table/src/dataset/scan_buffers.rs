@@ -67,7 +67,7 @@ impl ScanBuffer {
     pub(super) fn extend(&mut self, more: usize) -> &mut [u8] {
         self.len += more;
         if self.len > self.bytes.len() {
-            // Blocks differ a little in length, and growing may copy the buffer.
+            // Allocate 1/16 extra, so that a slightly longer block does not force another reallocation.
             let added = self.len + self.len / 16 - self.bytes.len();
             self.bytes.reserve_exact(added);
             self.bytes.resize(self.bytes.len() + added, 0);
