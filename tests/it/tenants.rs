@@ -32,8 +32,9 @@ fn token(cluster: &Cluster, name: &str) -> String {
     cluster.output(&["token", "new", name, "--role", "submit", "--in", name]).trim_end().to_owned()
 }
 
-/// JSON members that change while a job runs. A table's rows are counted after its job is accepted.
-const PROGRESS: [&str; 6] = ["state", "shards", "rows_total", "rows_done", "rows_failed", "row_errors"];
+/// JSON members that change while a job runs or when it ends. A table's rows are counted after its job is accepted.
+const PROGRESS: [&str; 8] =
+    ["state", "shards", "rows_total", "rows_done", "rows_failed", "row_errors", "error", "ended_at_ms"];
 
 /// A deterministic pseudo-random generator.
 struct Dice(u64);
