@@ -47,7 +47,8 @@ fn child_inherits_only_allowed_variables() {
     copy_environment(&quipu(), &mut shell);
     let output = shell.output().expect("env runs");
     let text = String::from_utf8_lossy(&output.stdout);
-    let kept = ["HOME", "PATH", "USER", "LOGNAME", "SHELL", "TMPDIR", "LD_LIBRARY_PATH", "LLVM_PROFILE_FILE"];
+    let kept =
+        ["HOME", "PATH", "USER", "LOGNAME", "SHELL", "TMPDIR", "LD_LIBRARY_PATH", "LD_PRELOAD", "LLVM_PROFILE_FILE"];
     let names: Vec<_> = text.lines().filter_map(|line| Some(line.split_once('=')?.0)).collect();
     assert!(names.contains(&"HOME") && names.iter().all(|name| kept.contains(name)), "{text}");
 }

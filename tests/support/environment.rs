@@ -6,7 +6,8 @@ use std::process::{Command, Stdio};
 
 /// Environment variables that a child inherits. Others could change the binary's behaviour: settings (`QUIPU_*`),
 /// tracing (`OTEL_*`, `TRACEPARENT`), colours (`NO_COLOR`, `CLICOLOR`, `TERM`), proxies, configuration directories.
-const KEPT: [&str; 7] = ["PATH", "USER", "LOGNAME", "SHELL", "TMPDIR", "LD_LIBRARY_PATH", "LLVM_PROFILE_FILE"];
+const KEPT: [&str; 8] =
+    ["PATH", "USER", "LOGNAME", "SHELL", "TMPDIR", "LD_LIBRARY_PATH", "LD_PRELOAD", "LLVM_PROFILE_FILE"];
 
 /// Returns a home directory without configuration, one per test process because `quipu up` records its cluster there.
 fn home() -> String {
