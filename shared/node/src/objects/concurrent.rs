@@ -26,15 +26,14 @@ fn run_both(first: &mut dyn FnMut(), second: &(dyn Fn() + Sync)) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Barrier;
+    use std::sync::mpsc;
+    use std::time::Duration;
 
     #[test]
     fn concurrently_runs_its_two_closures_in_parallel() {
-        let barrier = Barrier::new(2);
-        let call = |result| {
-            barrier.wait();
-            result
-        };
-        assert_eq!(concurrently(|| call(1), || call(2)), (1, 2));
+        // Without a buffer, each side blocks until the other arrives.
+        let (sender, receiver) = mpsc::sync_channel(0);
+        let receive = move || receiver.recv_timeout(Duration::from_secs(60));
+        assert_eq!(concurrently(receive, || sender.send(1)), (Ok(1), Ok(())));
     }
 }
