@@ -51,7 +51,7 @@ impl DatasetCommand {
                 Exit::NoInput,
                 format!("{} has no manifest that lists its committed files", dir.root),
             )
-            .hint("to remove the files of all runs, give --without-manifest"));
+            .hint("name the dataset's top directory; to remove the files of all runs here, give --without-manifest"));
         }
         let mut out = Destination::open(None)?;
         let paths =

@@ -125,6 +125,10 @@ impl DatasetWriter {
         let mut new = Manifest { format, partition_by, ..old.clone() };
         match self.mode {
             _ if !old.has_dataset() => {}
+            CommitMode::Create if is_alike && !old.partition_by.is_empty() => {
+                let hint = "give --append, --overwrite-partitions, or --overwrite to replace all partitions";
+                return Err(self.refusal("already", hint));
+            }
             CommitMode::Create => return Err(self.refusal("already", "give --overwrite or --append")),
             CommitMode::Overwrite => new.remove_runs(),
             CommitMode::Append | CommitMode::OverwritePartitions if !is_alike => {

@@ -52,6 +52,15 @@ fn second_write_to_a_dataset_needs_append_or_overwrite() {
     assert_eq!(rows(directory.path()).unwrap(), 1);
 }
 
+#[test]
+fn second_write_to_a_partitioned_dataset_suggests_overwrite_partitions() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = || WriteOptions { partition_by: vec!["k".into()], ..WriteOptions::default() };
+    let run = || stage(directory.path(), options(), "k,x\na,1\n")?.commit();
+    run().unwrap();
+    assert!(run().unwrap_err().hint().unwrap().contains("--overwrite-partitions"));
+}
+
 /// A dataset of CSV whose runs are taken through their steps one by one, as a worker would.
 struct Scene {
     directory: tempfile::TempDir,
