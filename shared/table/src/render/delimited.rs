@@ -3,7 +3,7 @@
 
 use super::write_csv_text;
 use crate::CsvCursor;
-use memchr::{memchr, memchr2, memrchr};
+use memchr::{memchr, memchr2, memmem, memrchr};
 use quipu_spec::job::{JobKind, JobSpec, TableFormat};
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -235,9 +235,8 @@ fn continues_number(before: u8, byte: u8) -> bool {
     (byte.wrapping_sub(b'0') < 10) | (byte == b'.') | (is_inner & (before != b'-')) | (is_sign & is_exponent(before))
 }
 
-/// A quick prefilter for spreadsheet formulas: returns false only if no cell is a formula. That is the case if no cell
-/// begins with a sign such as `=` or `-`, or if all cells are numbers. The loop has no branches, so that it is
-/// vectorised.
+/// A quick prefilter for spreadsheet formulas: returns false only if no cell is a formula. That is the case if only
+/// negative numbers begin with a sign such as `=` or `-`. The loop has no branches, so that it is vectorised.
 #[multiversion::multiversion(targets("x86_64+avx2"))]
 fn may_have_formula(records: &[u8], delimiter: u8) -> bool {
     let Some((&first, rest)) = records.split_first() else { return false };
@@ -257,7 +256,18 @@ fn may_have_formula(records: &[u8], delimiter: u8) -> bool {
     for (&before, &byte) in records.iter().zip(rest) {
         look(before, byte);
     }
-    signs | (minuses & texts) != 0
+    signs != 0 || (minuses & texts != 0 && may_have_text_after_minus(records, delimiter))
+}
+
+/// Returns false only if every cell that begins with `-` is a number without quotes. The other cells are not parsed.
+fn may_have_text_after_minus(records: &[u8], delimiter: u8) -> bool {
+    let is_formula_at =
+        |start: usize| records[start..].split(|byte| [delimiter, b'\n'].contains(byte)).next().is_some_and(is_formula);
+    let has_formula_after = |before: u8| memmem::find_iter(records, &[before, b'-']).any(|at| is_formula_at(at + 1));
+    memmem::find(records, b"\"-").is_some()
+        || is_formula_at(0)
+        || has_formula_after(b'\n')
+        || has_formula_after(delimiter)
 }
 
 #[cfg(test)]
@@ -301,10 +311,11 @@ mod tests {
         for number in 0..alphabet.len().pow(4) {
             let cell: Vec<u8> = (0..4).map(|at| alphabet[number / alphabet.len().pow(at) % alphabet.len()]).collect();
             for (length, delimiter) in (1..=4).flat_map(|length| b",;\t".map(|delimiter| (length, delimiter))) {
-                let mut record = Vec::new();
-                write_csv_text(&mut record, &cell[..length], delimiter);
-                record.extend([delimiter, b'1', b'\n']);
-                assert!(!is_formula(&cell[..length]) || may_have_formula(&record, delimiter), "{record:?}");
+                for mut record in [vec![], vec![b'x', delimiter], b"-1\n".to_vec()] {
+                    write_csv_text(&mut record, &cell[..length], delimiter);
+                    record.extend([delimiter, b'1', b'\n']);
+                    assert!(!is_formula(&cell[..length]) || may_have_formula(&record, delimiter), "{record:?}");
+                }
             }
         }
     }
@@ -312,6 +323,7 @@ mod tests {
     #[test]
     fn csv_injection_prefilter_flags_no_harmless_records() {
         assert!(!may_have_formula(b"-1,-2.5e-7,,3\n-4,,,\n", b','));
+        assert!(!may_have_formula(b"-1,EUR,-2.50\n-3,\"a, b\",-inf\n", b','));
         assert!(!may_have_formula(b"a-b\t\t2026-01-05\tx@y.org\n", b'\t'));
     }
 }
