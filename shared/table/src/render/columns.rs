@@ -4,7 +4,7 @@
 //! same 32 bits; dates, times and timestamps use ISO 8601; a duration is the number of its units; a decimal has all its
 //! digits, as a string in JSON; bytes are base64; nested values are JSON.
 
-use super::decimals::write_decimal;
+use super::decimals::{write_decimal, write_units};
 use super::layout::{computed, object_keys, own_names};
 use super::{
     Cell, OutputCell, OutputLayout, RowText, end_csv_line, json_escape_bytes, quote_from, write_csv_text,
@@ -18,7 +18,8 @@ use arrow_array::types::{
     Time64MicrosecondType, Time64NanosecondType, TimestampMicrosecondType, TimestampMillisecondType,
     TimestampNanosecondType, TimestampSecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
-use arrow_array::{Array, RecordBatch};
+use arrow_array::{Array, RecordBatch, StringArray, StringViewArray};
+use arrow_buffer::NullBuffer;
 use arrow_schema::{DataType, TimeUnit};
 use base64::prelude::BASE64_STANDARD;
 use quipu_spec::block::Values;
@@ -51,6 +52,7 @@ impl ColumnsRenderer {
     /// Appends the rows of a block that was decoded as `batch`, except for the rows that the output omits. `values` has
     /// the results of each formula. Returns false if `out` filled up first; further calls append the rest.
     pub fn render(&self, batch: &RecordBatch, values: &[Values], out: &mut RowText) -> bool {
+        let columns = Vec::from_iter(batch.columns().iter().map(|array| CsvColumn::new(array.as_ref())));
         for row in out.rows_left(self.layout.rows(values)) {
             let start = out.len();
             if self.layout.is_hole(values, row) {
@@ -63,7 +65,7 @@ impl ColumnsRenderer {
                             out.push(b',');
                         }
                         match *cell {
-                            OutputCell::Input(column) => write_csv_value(out, batch.column(column).as_ref(), row),
+                            OutputCell::Input(column) => columns[column].write(out, row),
                             OutputCell::Computed(formula) => computed(values, formula, row).csv(out, b','),
                         }
                     }
@@ -99,6 +101,62 @@ impl ColumnsRenderer {
             }
         }
         out.end_block()
+    }
+}
+
+/// A column that is written as CSV. Common types are downcast once, because that costs as much as writing a value.
+struct CsvColumn<'a> {
+    array: &'a dyn Array,
+    nulls: Option<&'a NullBuffer>,
+    values: CsvValues<'a>,
+}
+
+enum CsvValues<'a> {
+    Int32(&'a [i32]),
+    Int64(&'a [i64]),
+    Float(&'a [f64]),
+    Date(&'a [i32]),
+    Decimal { units: &'a [i128], scale: u8 },
+    Text(&'a StringArray),
+    TextView(&'a StringViewArray),
+    Other,
+}
+
+impl<'a> CsvColumn<'a> {
+    fn new(array: &'a dyn Array) -> Self {
+        let values = match *array.data_type() {
+            DataType::Int32 => CsvValues::Int32(array.as_primitive::<Int32Type>().values()),
+            DataType::Int64 => CsvValues::Int64(array.as_primitive::<Int64Type>().values()),
+            DataType::Float64 => CsvValues::Float(array.as_primitive::<Float64Type>().values()),
+            DataType::Date32 => CsvValues::Date(array.as_primitive::<Date32Type>().values()),
+            DataType::Decimal128(_, scale @ 0..=18) => CsvValues::Decimal {
+                units: array.as_primitive::<Decimal128Type>().values(),
+                scale: scale.cast_unsigned(),
+            },
+            DataType::Utf8 => CsvValues::Text(array.as_string()),
+            DataType::Utf8View => CsvValues::TextView(array.as_string_view()),
+            _ => CsvValues::Other,
+        };
+        Self { array, nulls: array.nulls(), values }
+    }
+
+    /// Writes the same bytes as [`write_csv_value`].
+    fn write(&self, out: &mut RowText, row: usize) {
+        if self.nulls.is_some_and(|nulls| nulls.is_null(row)) {
+            return;
+        }
+        match self.values {
+            CsvValues::Int32(values) => Cell::Int(values[row].into()).csv(out, b','),
+            CsvValues::Int64(values) => Cell::Int(values[row]).csv(out, b','),
+            CsvValues::Float(values) => Cell::Float(values[row]).csv(out, b','),
+            CsvValues::Date(days) => write_date(out, days[row].into()),
+            CsvValues::Decimal { units, scale } if let Ok(units) = units[row].try_into() => {
+                write_units(out, units, scale);
+            }
+            CsvValues::Text(texts) => write_csv_long(out, texts.value(row)),
+            CsvValues::TextView(texts) => write_csv_long(out, texts.value(row)),
+            CsvValues::Decimal { .. } | CsvValues::Other => write_csv_value(out, self.array, row),
+        }
     }
 }
 
@@ -323,4 +381,36 @@ fn write_bytes(out: &mut RowText, bytes: &[u8]) {
     }
     // Writing into a Vec does not fail.
     let _ = write!(**out, "{}", base64::display::Base64Display::new(bytes, &BASE64_STANDARD));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_array::{ArrayRef, Date32Array, Decimal128Array, Float64Array, Int32Array, Int64Array};
+    use std::sync::Arc;
+
+    proptest::proptest! {
+        #[test]
+        fn downcast_columns_give_the_same_csv(bits: i128, shift in 0..128, scale in -2..=20_i8, text in "[aé,\"\n]{0,14}") {
+            let numbers = [Some(1), Some(bits >> shift), None, Some(i64::MIN.into())];
+            let texts = [Some("x"), Some(text.as_str()), None, Some("")];
+            let arrays: [ArrayRef; 7] = [
+                Arc::new(Int32Array::from_iter(numbers.map(|number| Some(number? as i32)))),
+                Arc::new(Int64Array::from_iter(numbers.map(|number| Some(number? as i64)))),
+                Arc::new(Float64Array::from_iter(numbers.map(|number| Some(f64::from_bits(number? as u64))))),
+                Arc::new(Date32Array::from_iter(numbers.map(|number| Some(number? as i32)))),
+                Arc::new(Decimal128Array::from_iter(numbers).with_precision_and_scale(38, scale).unwrap()),
+                Arc::new(StringArray::from_iter(texts)),
+                Arc::new(StringViewArray::from_iter(texts)),
+            ];
+            for array in arrays.map(|array| array.slice(1, 3)) {
+                for row in 0..array.len() {
+                    let (mut own, mut expected) = (RowText::with_limit(1024), RowText::with_limit(1024));
+                    CsvColumn::new(&array).write(&mut own, row);
+                    write_csv_value(&mut expected, &array, row);
+                    assert_eq!(*own, *expected, "{array:?}");
+                }
+            }
+        }
+    }
 }
