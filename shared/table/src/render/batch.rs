@@ -414,7 +414,7 @@ pub fn timestamp_array(values: Vec<i64>, nulls: Option<NullBuffer>) -> ArrayRef 
 
 /// Builds an Arrow array of decimals with the scale `places`. No value may have more places.
 pub fn decimal_array(values: &Decimals, nulls: Option<NullBuffer>, places: u8) -> Result<ArrayRef, ArrowError> {
-    let units = values.iter().enumerate().map(|(row, value)| {
+    let rescaled = |(row, value): (usize, Decimal)| {
         if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
             return Ok(0);
         }
@@ -426,8 +426,14 @@ pub fn decimal_array(values: &Decimals, nulls: Option<NullBuffer>, places: u8) -
             let message = format!("{value} needs more than {DIGITS_MAX} digits in a column of {places} decimal places");
             ArrowError::InvalidArgumentError(message)
         })
-    });
-    let array = Decimal128Array::new(units.collect::<Result<Vec<_>, _>>()?.into(), nulls);
+    };
+    let units: Vec<i128> = match values {
+        Decimals::Scaled { units, scale } if *scale == places && nulls.is_none() => {
+            units.iter().copied().map(i128::from).collect()
+        }
+        _ => values.iter().enumerate().map(rescaled).collect::<Result<_, _>>()?,
+    };
+    let array = Decimal128Array::new(units.into(), nulls);
     Ok(Arc::new(array.with_precision_and_scale(DIGITS_MAX, places as i8)?))
 }
 
