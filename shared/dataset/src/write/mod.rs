@@ -8,6 +8,7 @@ pub(crate) mod encode;
 mod enums;
 mod late;
 mod overlap;
+mod partitions;
 mod repeat;
 pub mod split;
 mod text_file;

@@ -2,20 +2,19 @@
 //!
 //! A job's results are bit-identical wherever they are computed, so the files split from them are bit-identical too.
 
+use super::partitions::rows_by_partition;
 use super::text_file::TextFile;
-use arrow_array::cast::AsArray;
-use arrow_array::types::Date32Type;
-use arrow_array::{Array, RecordBatch, UInt32Array, downcast_integer_array};
+use arrow_array::{RecordBatch, UInt32Array};
 use arrow_schema::{DataType, SchemaRef};
 use bytes::{Buf, Bytes};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use percent_encoding::percent_encode_byte;
+use quipu_calc::render::ParquetJoiner;
 use quipu_calc::render::record::csv_line;
-use quipu_calc::render::{ParquetJoiner, write_plain};
 use quipu_calc::table::columnar::{Codec, default_type};
 use quipu_calc::table::standard_json;
 use quipu_spec::dataset::NO_VALUE;
-use quipu_spec::job::{RowFormat, Scalar};
+use quipu_spec::job::RowFormat;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, IoSlice, Read};
@@ -121,8 +120,7 @@ impl Splitter {
                 goes_on = next(&mut held)?;
                 if held.partitions.len() > PARTITIONS_MAX {
                     return Err(io::Error::other(format!(
-                        "--partition-by: {} rows are of more than {PARTITIONS_MAX} partitions; choose columns with fewer values",
-                        held.rows
+                        "--partition-by: the rows have more than {PARTITIONS_MAX} partitions; choose columns with fewer values"
                     )));
                 }
             }
@@ -149,7 +147,12 @@ impl Splitter {
     /// Returns the indexes of the partition columns, and of the columns that stay in the files.
     fn column_indices(&self, names: &[&str]) -> io::Result<(Vec<usize>, Vec<usize>)> {
         let index = |wanted: &String| {
-            let unknown = || format!("--partition-by: the output has no column {wanted}; it has {}", names.join(", "));
+            let unknown = || {
+                format!(
+                    "--partition-by: the output has no column {wanted}; it has {}; --set adds one",
+                    names.join(", ")
+                )
+            };
             names.iter().position(|name| name == wanted).ok_or_else(|| io::Error::other(unknown()))
         };
         let keys = self.partition_by.iter().map(index).collect::<io::Result<Vec<_>>>()?;
@@ -251,11 +254,7 @@ impl Splitter {
         (keys, others): (&[usize], &[usize]),
         held: &mut HeldRows<RecordBatch>,
     ) -> io::Result<()> {
-        let mut rows_of: BTreeMap<Vec<Vec<u8>>, Vec<u32>> = BTreeMap::new();
-        for row in 0..batch.num_rows() {
-            let values = keys.iter().map(|key| key_text(batch.column(*key), row)).collect::<io::Result<_>>()?;
-            rows_of.entry(values).or_default().push(row as u32);
-        }
+        let rows_of = rows_by_partition(batch, keys)?;
         let kept = batch.project(others).map_err(io::Error::other)?;
         // Stop one partition beyond the limit, which is enough for `write_files` to report too many partitions.
         for (values, rows) in rows_of.into_iter().take(PARTITIONS_MAX + 1) {
@@ -353,24 +352,4 @@ fn next_group(results: &mut impl BufRead) -> io::Result<Option<Bytes>> {
     let mut group = Vec::with_capacity(HELD_BYTES_MAX.min(len as usize));
     results.take(len).read_to_end(&mut group)?;
     Ok(Some(group.into()))
-}
-
-fn key_text(array: &dyn Array, row: usize) -> io::Result<Vec<u8>> {
-    if array.is_null(row) {
-        return Ok(Vec::new());
-    }
-    Ok(downcast_integer_array!(
-        array => array.value(row).to_string().into_bytes(),
-        DataType::Utf8 => array.as_string::<i32>().value(row).into(),
-        DataType::LargeUtf8 => array.as_string::<i64>().value(row).into(),
-        DataType::Utf8View => array.as_string_view().value(row).into(),
-        DataType::Boolean => array.as_boolean().value(row).to_string().into_bytes(),
-        DataType::Date32 => {
-            let (days, mut text) = (array.as_primitive::<Date32Type>().value(row).into(), Vec::new());
-            let is_date = quipu_spec::calendar::DATES.contains(&days);
-            write_plain(&mut text, &if is_date { Scalar::Date(days) } else { Scalar::Int(days) });
-            text
-        }
-        other => return Err(io::Error::other(format!("--partition-by takes ints, strings, booleans and dates, not {other}")))
-    ))
 }
