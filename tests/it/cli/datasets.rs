@@ -328,7 +328,7 @@ fn dataset_holds_only_committed_rows() {
     let written = crate::support::command::names(&files.0.path().join("out"));
     assert_eq!(written.len(), 1 + 5, "{written:?}");
     fs::remove_file(files.0.path().join("out").join(&written[2])).unwrap();
-    says(files.run("map x out").fails(66), &[&written[2], "is missing"]);
+    says(files.run("map x out").fails(66), &[&written[2], "is missing", "restore it"]);
     fs::remove_dir_all(files.0.path().join("out/_quipu")).unwrap();
     says(files.run("dataset clean out --older-than 1ms").fails(66), &["--without-manifest"]);
     assert_eq!(files.run("dataset clean out --older-than 1ms --without-manifest").ok().lines().count(), 4);

@@ -76,7 +76,8 @@ impl Format {
             "parquet" | "pq" => Ok(Self::Parquet),
             "arrow" | "ipc" | "feather" => Ok(Self::Arrow),
             _ => Err(Failure::usage(format!("the extension of {} does not identify an output format", path.display()))
-                .hint("give -O FORMAT, or use one of the extensions .csv .tsv .xlsx .ndjson .json .txt .parquet .arrow .svg")),
+                .hint("give -O FORMAT, use one of the extensions .csv .tsv .xlsx .ndjson .json .txt .parquet .arrow .svg, or \
+                     end a directory with a slash")),
         }
     }
 

@@ -187,7 +187,7 @@ impl DatasetWriter {
     }
 
     pub(super) fn type_conflict(&self, column: &str, old: &str, new: &str) -> DatasetError {
-        let hint = "nothing was appended; --types, or a conversion in the formula, gives the column the same type";
+        let hint = "nothing was appended; give the column the same type, with a conversion in --set or with --types";
         self.refusal(&format!("whose column {column:?} is {old}, and not {new}"), hint)
     }
 
