@@ -25,10 +25,7 @@ pub(super) fn put_cell(out: &mut Vec<u8>, column: &Column, row: usize) {
             out.push(FLOAT);
             put_count(out, canonical(all[row]).to_bits());
         }
-        Column::String(all) => {
-            out.push(STRING);
-            put_slice(out, all[row].as_bytes());
-        }
+        Column::String(all) => put_text(out, all[row].as_bytes()),
         Column::Decimal(Decimals::Scaled { units, scale }) => {
             out.push(DECIMAL);
             put_int(out, units[row]);
@@ -36,6 +33,20 @@ pub(super) fn put_cell(out: &mut Vec<u8>, column: &Column, row: usize) {
         }
         _ => put(out, &InputCell::from(column.get(row))),
     }
+}
+
+/// Appends a string cell.
+#[inline(always)]
+pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
+    out.push(STRING);
+    put_slice(out, text);
+}
+
+/// Consumes a string cell without allocating. Returns `None` for any other cell, and for invalid UTF-8.
+#[inline(always)]
+pub(super) fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    bytes.split_off_first().filter(|tag| **tag == STRING)?;
+    take_slice(bytes).filter(|text| text.is_ascii() || str::from_utf8(text).is_ok())
 }
 
 /// Appends the list of a row's cells in the first `columns` columns of a block.

@@ -14,6 +14,7 @@ mod ranked;
 mod shape;
 mod states;
 mod sums;
+mod texts;
 mod totals;
 mod word_log;
 
@@ -27,6 +28,7 @@ use quipu_spec::block::{Block, Column, Values};
 use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
 use states::{AnyStates, new_states};
 use std::fmt::Debug;
+use texts::{TextChoice, TextStates};
 use totals::{Needs, TotalsLayout};
 
 /// The group index of an excluded row.
@@ -181,6 +183,7 @@ enum AggregatorKind {
     Interval(f64),
     Shape,
     Bins(u32),
+    Text(TextChoice),
     Edge { last: bool },
     Bound { highest: bool, ty: ColumnType },
     Ranked { highest: bool, rows: Option<u32> },
@@ -203,8 +206,12 @@ impl AggregatorKind {
             (R::Interval { p, .. }, _) => Self::Interval(*p),
             (R::Skewness | R::Kurtosis, _) => Self::Shape,
             (R::AutoHistogram { bins }, _) => Self::Bins(*bins),
+            (R::First, Some(ColumnType::String)) => Self::Text(TextChoice::First),
+            (R::Last, Some(ColumnType::String)) => Self::Text(TextChoice::Last),
+            (R::Min, Some(ColumnType::String)) => Self::Text(TextChoice::Min),
+            (R::Max, Some(ColumnType::String)) => Self::Text(TextChoice::Max),
             (R::First | R::Last, _) => Self::Edge { last: *reduction == R::Last },
-            (R::Min | R::Max, None | Some(ColumnType::Decimal(_) | ColumnType::String)) => {
+            (R::Min | R::Max, None | Some(ColumnType::Decimal(_))) => {
                 Self::Ranked { highest: *reduction == R::Max, rows: None }
             }
             (R::Min | R::Max, Some(ty)) => Self::Bound { highest: *reduction == R::Max, ty },
@@ -238,6 +245,15 @@ impl AggregatorKind {
             Self::Interval(p) => new_states(quantiles::IntervalAggregator { p }),
             Self::Shape => new_states(shape::ShapeAggregator),
             Self::Bins(bins) => new_states(bins::BinsAggregator { bins }),
+            Self::Text(choice) => {
+                let general = match choice {
+                    TextChoice::First | TextChoice::Last => Self::Edge { last: choice == TextChoice::Last },
+                    TextChoice::Min | TextChoice::Max => {
+                        Self::Ranked { highest: choice == TextChoice::Max, rows: None }
+                    }
+                };
+                Box::new(TextStates::new(choice, general.states(reductions, inputs, exact)))
+            }
             Self::Edge { last } => new_states(ranked::EdgeAggregator { last }),
             Self::Bound { highest, ty } => new_states(ranked::BoundAggregator { highest, ty }),
             Self::Ranked { highest, rows } => {

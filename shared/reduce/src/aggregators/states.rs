@@ -301,14 +301,18 @@ fn argument_states<'r>(rows: &AggregateRows<'r>) -> impl Iterator<Item = &'r [Ro
 }
 
 #[inline(never)]
-fn has_all_values(rows: &AggregateRows<'_>) -> bool {
+pub(super) fn has_all_values(rows: &AggregateRows<'_>) -> bool {
     argument_states(rows).all(|states| count_valid(states) == states.len())
 }
 
 /// Returns the group of each row, or [`NO_GROUP`] if an argument has no value. `is_whole` is the result of
 /// [`has_all_values`]. Without `groups`, all rows are in group 0.
 #[inline(never)]
-fn groups_of_values<'g>(rows: &AggregateRows<'_>, groups: Option<&'g [u32]>, is_whole: bool) -> Cow<'g, [u32]> {
+pub(super) fn groups_of_values<'g>(
+    rows: &AggregateRows<'_>,
+    groups: Option<&'g [u32]>,
+    is_whole: bool,
+) -> Cow<'g, [u32]> {
     let groups = groups.map_or_else(|| vec![0; rows.values.states.len()].into(), Cow::Borrowed);
     if is_whole {
         return groups;
