@@ -26,3 +26,10 @@ pub(super) fn prefetch_at<T>(all: &[T], index: usize) {
     prefetch_line(first);
     prefetch_line(first.wrapping_add(size_of::<T>().saturating_sub(1)));
 }
+
+/// Prefetches the first and the last of `bytes`.
+#[inline(always)]
+pub(super) fn prefetch_ends(bytes: &[u8]) {
+    prefetch_line(bytes.as_ptr().addr());
+    prefetch_line(bytes.as_ptr_range().end.addr().wrapping_sub(1));
+}

@@ -1,5 +1,7 @@
 //! Sorts 64-bit words, and byte strings through such words.
 
+use crate::prefetch::prefetch_ends;
+
 /// Fewer words than this are sorted by comparison.
 const RADIX_WORDS_MIN: usize = 256;
 /// The widest digit, whose counters still fit in the L1 cache.
@@ -9,6 +11,11 @@ const WINDOW_BYTES: usize = 32;
 /// Keys are sorted by comparison if they are fewer than this, or still tie after [`ROUNDS_MAX`] rounds.
 const PACKED_KEYS_MIN: usize = 48;
 const ROUNDS_MAX: usize = 6;
+/// A sort of at most this many keys finds them in the CPU cache.
+const CACHED_KEYS_MAX: u64 = 1 << 15;
+/// At most this many scattered keys stay in the CPU cache and the TLB from one pass to the next.
+const SCATTERED_KEYS_MAX: usize = 1 << 10;
+const PREFETCHED_AT_ONCE: usize = 128;
 
 /// Sorts `words`. Two counting passes order them by the leading bits of their range, which leaves few out of order.
 pub(super) fn sort_words(words: &mut [u64]) {
@@ -84,14 +91,27 @@ fn sort_by_keys<'a>(
     key: &impl Fn(usize) -> &'a [u8],
 ) {
     let tail = |word: u64| key((word & index_mask) as usize).get(depth..).unwrap_or_default();
+    // Only the first round reads the keys in memory order. Later ones overlap their cache misses in this short loop.
+    let are_scattered = round > 0 && index_mask >= CACHED_KEYS_MAX;
+    let prefetch = |words: &[u64]| {
+        if are_scattered {
+            for tail in words.iter().map(|word| tail(*word)) {
+                prefetch_ends(&tail[..tail.len().min(WINDOW_BYTES)]);
+            }
+        }
+    };
     if words.len() < PACKED_KEYS_MIN || round == ROUNDS_MAX {
+        prefetch(words);
         return words.sort_unstable_by_key(|word| tail(*word));
     }
     let (first, mut differing, mut longest) = (window(tail(words[0])), [0; WINDOW_BYTES / 8], 0);
-    for tail in words.iter().map(|word| tail(*word)) {
-        let own = window(tail);
-        differing = std::array::from_fn(|at| differing[at] | own[at] ^ first[at]);
-        longest = longest.max(tail.len());
+    for batch in words.chunks(PREFETCHED_AT_ONCE) {
+        prefetch(batch);
+        for tail in batch.iter().map(|word| tail(*word)) {
+            let own = window(tail);
+            differing = std::array::from_fn(|at| differing[at] | own[at] ^ first[at]);
+            longest = longest.max(tail.len());
+        }
     }
     // Each field is the offset of a byte, the mask of its bits that differ, and their position in the word.
     let (mut fields, mut position, mut covered) = (Vec::new(), u64::BITS, 0);
@@ -106,11 +126,17 @@ fn sort_by_keys<'a>(
         }
         covered += 1;
     }
-    for word in words.iter_mut() {
-        let tail = tail(*word);
-        *word = fields.iter().fold(*word & index_mask, |word, &(offset, mask, position)| {
-            word | u64::from(tail.get(offset).map_or(0, |byte| byte & mask)).wrapping_shl(position)
-        });
+    let are_evicted = words.len() > SCATTERED_KEYS_MAX;
+    for batch in words.chunks_mut(PREFETCHED_AT_ONCE) {
+        if are_evicted {
+            prefetch(batch);
+        }
+        for word in batch {
+            let tail = tail(*word);
+            *word = fields.iter().fold(*word & index_mask, |word, &(offset, mask, position)| {
+                word | u64::from(tail.get(offset).map_or(0, |byte| byte & mask)).wrapping_shl(position)
+            });
+        }
     }
     sort_words(words);
     if covered < longest {
@@ -142,6 +168,15 @@ mod tests {
     use super::{sort_words, sorted_indexes};
     use proptest::collection::vec;
     use proptest::prelude::{any, prop_assert, proptest};
+
+    #[test]
+    fn keys_beyond_the_cache_sort_like_their_bytes() {
+        let key = |n: usize| format!("{}/{}\0", ["", "café.example", "shop.example.com"][n % 3], n * 7_919 % 9_001);
+        let keys = Vec::from_iter((0..=super::CACHED_KEYS_MAX as usize).map(key));
+        let mut expected = Vec::from_iter(&keys);
+        expected.sort_unstable();
+        assert!(sorted_indexes(keys.len(), |index| keys[index].as_bytes()).map(|index| &keys[index]).eq(expected));
+    }
 
     proptest! {
         #[test]
