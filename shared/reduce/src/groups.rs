@@ -7,6 +7,7 @@
 mod direct;
 mod exchange;
 mod keys;
+mod long;
 mod recent;
 mod rows;
 mod runs;
@@ -23,7 +24,7 @@ use super::aggregators::{Accumulators, PassNeed};
 use super::job::{JobReducers, NamedResult};
 use super::key_column::KeyColumn;
 use super::limits::{PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
-use super::prefetch::prefetch;
+use super::prefetch::{prefetch_at, prefetch_ends};
 use super::{ReduceError, parse};
 use bytes::Bytes;
 use quipu_spec::block::{Block, RowState, Values};
@@ -230,7 +231,7 @@ impl GroupReducers {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.memory_bytes() > SHARD_BYTES_MAX
+        self.memory_bytes() - self.table.slot_bytes() as u64 + self.table.nominal_slot_bytes() as u64 > SHARD_BYTES_MAX
     }
 
     pub(super) fn may_take_passes(&self) -> bool {
@@ -272,10 +273,10 @@ impl GroupReducers {
         if self.table.is_sorted() || self.states.memory_bytes() >= LARGE_STATE_BYTES * self.table.len() {
             let mut states = Vec::new();
             out.reserve(self.states.memory_bytes() + self.table.key_bytes());
-            for (key, group) in self.table.sorted() {
+            for group in self.table.sorted() {
                 states.clear();
                 self.states.write(group, &mut states);
-                write_entry(out, key, &states);
+                write_entry(out, self.table.key(group), &states);
             }
             return;
         }
@@ -289,16 +290,26 @@ impl GroupReducers {
             starts.push(states.len());
         }
         out.reserve(states.len() + self.table.key_bytes() + 4 * self.table.len());
-        let mut entries = self.table.sorted().map(|(key, group)| (key, &states[starts[group]..starts[group + 1]]));
+        let mut sorted = self.table.sorted();
         let mut batch = Vec::with_capacity(WRITTEN_AT_ONCE);
         loop {
             batch.clear();
-            batch.extend(entries.by_ref().take(WRITTEN_AT_ONCE));
+            batch.extend(sorted.by_ref().take(WRITTEN_AT_ONCE));
             if batch.is_empty() {
                 return;
             }
-            batch.iter().flat_map(|(key, own)| [key.first(), own.first()]).flatten().for_each(prefetch);
-            batch.iter().for_each(|(key, own)| write_entry(out, key, own));
+            // The offsets miss the cache as often as the bytes that they point to.
+            for &group in &batch {
+                self.table.prefetch_offset(group);
+                prefetch_at(&starts, group);
+            }
+            for &group in &batch {
+                prefetch_ends(self.table.key(group));
+                prefetch_at(&states, starts[group]);
+            }
+            for &group in &batch {
+                write_entry(out, self.table.key(group), &states[starts[group]..starts[group + 1]]);
+            }
         }
     }
 

@@ -15,6 +15,8 @@ const VALUE: u8 = 1;
 /// int is negative.
 const INT: u8 = 0x80;
 const NULL: u8 = 0xff;
+/// A word whose bytes are all 1.
+const ONES: u128 = u128::MAX / 0xff;
 /// The length of a key's prefix: the leading bytes that are compared as a single `u128`.
 pub(super) const PREFIX_BYTES: usize = 16;
 
@@ -68,7 +70,7 @@ pub(super) fn write_short(out: &mut Vec<u8>, bits: u128, len: usize) {
 /// An encoded key packed into a `u128`, with its length in bytes. A length above [`PREFIX_BYTES`] means that the key
 /// does not fit, and the `u128` is then meaningless.
 pub(super) type ShortKey = (u128, usize);
-pub(super) const LONG: ShortKey = (0, PREFIX_BYTES + 1);
+const LONG: ShortKey = (0, PREFIX_BYTES + 1);
 
 #[inline(always)]
 fn short_int(x: i64) -> ShortKey {
@@ -83,7 +85,6 @@ fn short_int(x: i64) -> ShortKey {
 /// may overlap.
 #[inline(always)]
 fn short_text(text: &str) -> ShortKey {
-    const ONES: u128 = u128::MAX / 0xff;
     let (bytes, len) = (text.as_bytes(), text.len());
     let (first, last) = if len >= PREFIX_BYTES {
         return LONG;
@@ -132,8 +133,25 @@ fn write_text(out: &mut Vec<u8>, text: &str) {
     if let (bits, len @ ..=PREFIX_BYTES) = short_text(text) {
         return write_short(out, bits, len);
     }
-    out.extend(text.as_bytes().iter().map(|byte| byte.wrapping_add(1)));
+    write_shifted(out, text.as_bytes(), ONES);
     out.push(0);
+}
+
+/// Appends `bytes`, each incremented if `step` is [`ONES`], or decremented if it is the negation. No byte may wrap
+/// around. The last word overlaps the one before it, which avoids a loop over the remaining bytes.
+#[inline(always)]
+fn write_shifted(out: &mut Vec<u8>, bytes: &[u8], step: u128) {
+    let Some(last) = bytes.last_chunk() else {
+        return out.extend(bytes.iter().map(|byte| byte.wrapping_add(step as u8)));
+    };
+    let shifted = |word: &[u8; 16]| u128::from_le_bytes(*word).wrapping_add(step).to_le_bytes();
+    let end = out.len() + bytes.len();
+    out.reserve(bytes.len());
+    for word in bytes.as_chunks().0 {
+        out.extend_from_slice(&shifted(word));
+    }
+    out.truncate(end - last.len());
+    out.extend_from_slice(&shifted(last));
 }
 
 /// Decodes and consumes one value from the front of an encoded key. Returns `None` if the bytes are not a value of type
@@ -185,6 +203,6 @@ pub(super) fn take_int(key: &mut &[u8]) -> Option<i64> {
 #[inline(always)]
 pub(super) fn take_text(key: &mut &[u8], out: &mut Vec<u8>) -> Option<()> {
     let end = if *key.first()? == NULL { None } else { memchr::memchr(0, key) }?;
-    out.extend(key.split_off(..=end)?[..end].iter().map(|byte| byte.wrapping_sub(1)));
+    write_shifted(out, &key.split_off(..=end)?[..end], ONES.wrapping_neg());
     Some(())
 }

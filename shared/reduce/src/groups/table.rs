@@ -5,20 +5,23 @@
 //! holds while the [`DirectIndex`] knows every group.
 
 use super::direct::DirectIndex;
-use super::keys::{LONG, PREFIX_BYTES, ShortKey, append_short, prefix, write_key, write_short};
+use super::keys::{PREFIX_BYTES, ShortKey, append_short, prefix, write_key, write_short};
+use super::long::LongSlots;
 use super::recent::{self, RecentTexts};
 use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
-use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
+use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch, prefetch_at};
 use crate::radix::sorted_indexes;
 use foldhash::quality::RandomState;
 use quipu_spec::block::{Column, RowState, Texts, spread_rows};
 use std::hash::BuildHasher;
 
-/// The minimum number of slots in the hash table. The table also has at least two slots for each group.
+/// The minimum number of slots in the hash table. The table also has at least two slots for each short key.
 const SLOTS_MIN: usize = 1 << 10;
-/// A flag bit in a slot's group number. It is set if the group's key is too long to be stored in the slot.
-const IS_LONG: u32 = 1 << 31;
+
+fn slots_for(keys: usize) -> usize {
+    SLOTS_MIN.max((2 * keys + 1).next_power_of_two())
+}
 
 /// Keys stored contiguously.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +44,7 @@ impl KeyList {
     }
 }
 
-/// A slot of the hash table: a group number, and the group's key if it is short, or else the key's hash.
+/// A slot of the hash table: a group number, and the group's short key.
 #[derive(Clone, Copy, Debug)]
 struct KeySlot {
     prefix: [u8; PREFIX_BYTES],
@@ -58,6 +61,8 @@ pub(super) struct KeyTable {
     /// The hash table's slots, whose number is a power of two. No slots are allocated as long as keys arrive in
     /// ascending order.
     slots: Vec<KeySlot>,
+    /// The slots of the keys that do not fit in a [`KeySlot`]. It is empty as long as `slots` is.
+    long: LongSlots,
     keys: KeyList,
     /// Whether keys were appended out of order before there were slots.
     is_shuffled: bool,
@@ -78,8 +83,18 @@ impl KeyTable {
         self.keys.bytes.len()
     }
 
+    pub(super) fn slot_bytes(&self) -> usize {
+        size_of_val(&*self.slots) + self.long.memory_bytes()
+    }
+
+    /// Returns the size that the slots would have if all keys were short. It decides where a full shard ends, on which
+    /// workers of different releases must agree, because verification compares their partials.
+    pub(super) fn nominal_slot_bytes(&self) -> usize {
+        if self.slots.is_empty() { 0 } else { slots_for(self.len()) * size_of::<KeySlot>() }
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
-        let indexes = size_of_val(&*self.slots) + self.direct.memory_bytes();
+        let indexes = self.slot_bytes() + self.direct.memory_bytes();
         indexes + size_of_val(&*self.keys.ends) + self.keys.bytes.len() + self.scratch.bytes.len()
     }
 
@@ -94,7 +109,7 @@ impl KeyTable {
         self.ensure_capacity();
         match key {
             (first, short) if short.len() <= PREFIX_BYTES => self.group_of_short(self.hash(key), (first, short.len())),
-            _ => self.group_of_long(self.hash(key), key),
+            _ => self.group_of_long(self.hash(key), key.1),
         }
     }
 
@@ -111,32 +126,34 @@ impl KeyTable {
 
     #[inline(always)]
     fn group_of_short(&mut self, hash: u64, (key, len): ShortKey) -> u32 {
-        let at = self.probe(hash, |slot| u128::from_ne_bytes(slot.prefix) == key && slot.group & IS_LONG == 0);
+        let at = self.probe(hash, |slot| u128::from_ne_bytes(slot.prefix) == key);
         if self.slots[at].group != NO_GROUP {
             return self.slots[at].group;
         }
         write_short(&mut self.keys.bytes, key, len);
-        self.insert(at, key, 0)
+        self.insert(at, key)
     }
 
-    fn group_of_long(&mut self, hash: u64, (_, key): (u128, &[u8])) -> u32 {
-        let is_it = |slot: &KeySlot| {
-            u128::from_ne_bytes(slot.prefix) == hash.into() && self.keys.get((slot.group & !IS_LONG) as usize).1 == key
-        };
-        let at = self.probe(hash, is_it);
-        if self.slots[at].group != NO_GROUP {
-            return self.slots[at].group & !IS_LONG;
+    fn group_of_long(&mut self, hash: u64, key: &[u8]) -> u32 {
+        let new = self.len() as u32;
+        let group = self.long.find_or_insert(hash as u32, new, |group| self.keys.bytes_of(group as usize) == key);
+        if group == new {
+            self.keys.bytes.extend_from_slice(key);
+            self.keys.ends.push(self.keys.bytes.len());
         }
-        self.keys.bytes.extend_from_slice(key);
-        self.insert(at, hash.into(), IS_LONG)
+        group
+    }
+
+    fn short_keys(&self) -> usize {
+        self.len() - self.long.len()
     }
 
     /// Assigns the next group number and the free slot `at` to the key whose bytes were just appended.
     #[inline(never)]
-    fn insert(&mut self, at: usize, first: u128, mark: u32) -> u32 {
+    fn insert(&mut self, at: usize, first: u128) -> u32 {
         let group = self.len() as u32;
         self.keys.ends.push(self.keys.bytes.len());
-        self.slots[at] = KeySlot { prefix: first.to_ne_bytes(), group: group | mark };
+        self.slots[at] = KeySlot { prefix: first.to_ne_bytes(), group };
         self.ensure_capacity();
         group
     }
@@ -144,14 +161,14 @@ impl KeyTable {
     /// Grows the table if needed to keep more than half of its slots free.
     #[inline(always)]
     fn ensure_capacity(&mut self) {
-        if 2 * self.len() >= self.slots.len() {
+        if 2 * self.short_keys() >= self.slots.len() {
             self.grow();
         }
     }
 
     #[cold]
     fn grow(&mut self) {
-        let more = vec![FREE; SLOTS_MIN.max((2 * self.len() + 1).next_power_of_two())];
+        let more = vec![FREE; slots_for(self.short_keys())];
         if self.slots.is_empty() {
             self.slots = more;
             for group in 0..self.len() {
@@ -163,11 +180,7 @@ impl KeyTable {
         }
         // Reinserting the old slots in order writes both halves of the new table sequentially.
         for slot in std::mem::replace(&mut self.slots, more).into_iter().filter(|slot| slot.group != NO_GROUP) {
-            let hash = match slot.group & IS_LONG {
-                0 => self.hasher.hash_one(u128::from_ne_bytes(slot.prefix)),
-                _ => u128::from_ne_bytes(slot.prefix) as u64,
-            };
-            let at = self.probe(hash, |_| false);
+            let at = self.probe(self.hasher.hash_one(u128::from_ne_bytes(slot.prefix)), |_| false);
             self.slots[at] = slot;
         }
     }
@@ -218,36 +231,44 @@ impl KeyTable {
     /// Looks up the keys of the rows listed in `open` in the hash table, and returns their group numbers. Adds a group
     /// for each new key. With `are_new`, the keys are known to be new and distinct.
     fn look_up(&mut self, keys: &[KeyColumn<'_>], open: &[usize], are_new: bool) -> Vec<u32> {
-        let mut short = vec![if self.are_long { LONG } else { (0, 0) }; open.len()];
-        if !self.are_long {
+        let (mut short, mut long) = (Vec::new(), Vec::new());
+        if self.are_long {
+            long.extend(0..open.len());
+        } else {
+            short = vec![(0, 0); open.len()];
             keys.iter().for_each(|key| append_short(&mut short, key, open));
-        }
-        if let Some(groups) = self.append_unhashed(&short, are_new) {
-            return groups;
+            if let Some(groups) = self.append_unhashed(&short, are_new) {
+                return groups;
+            }
         }
         let mut groups = vec![NO_GROUP; open.len()];
         self.ensure_capacity();
-        let (mut scratch, mut long) = (std::mem::take(&mut self.scratch), Vec::new());
+        let mut scratch = std::mem::take(&mut self.scratch);
         scratch.bytes.clear();
         scratch.ends.clear();
         let hashes: Vec<u64> = short.iter().map(|(key, _)| self.hasher.hash_one(*key)).collect();
-        for (index, (row, (key, len))) in open.iter().zip(short).enumerate() {
+        for (index, (key, len)) in short.into_iter().enumerate() {
             self.look_ahead(&hashes, index);
             if len > PREFIX_BYTES {
-                keys.iter().for_each(|key| write_key(&mut scratch.bytes, key, *row));
-                scratch.ends.push(scratch.bytes.len());
                 long.push(index);
                 continue;
             }
             groups[index] = self.group_of_short(hashes[index], (key, len));
+        }
+        for index in &long {
+            keys.iter().for_each(|key| write_key(&mut scratch.bytes, key, open[*index]));
+            scratch.ends.push(scratch.bytes.len());
         }
         // Hash and look up the long keys only after all of them are encoded, because loading a word right after its
         // bytes were stored one by one is slow.
         let hashes: Vec<u64> = (0..long.len()).map(|index| self.hash(scratch.get(index))).collect();
         for (index, row) in long.into_iter().enumerate() {
             self.look_ahead(&hashes, index);
+            if let Some(hash) = hashes.get(index + ROWS_AHEAD) {
+                self.long.prefetch(*hash as u32);
+            }
             groups[row] = match scratch.get(index) {
-                long if long.1.len() > PREFIX_BYTES => self.group_of_long(hashes[index], long),
+                (_, long) if long.len() > PREFIX_BYTES => self.group_of_long(hashes[index], long),
                 // A key that was treated as long may turn out to fit in a prefix.
                 (first, short) => self.group_of_short(hashes[index], (first, short.len())),
             };
@@ -281,10 +302,21 @@ impl KeyTable {
         self.slots.is_empty() && !self.is_shuffled
     }
 
-    /// Returns each key with its group, in key order.
-    pub(super) fn sorted(&self) -> impl Iterator<Item = (&[u8], usize)> {
+    /// Returns the groups in key order.
+    pub(super) fn sorted(&self) -> impl Iterator<Item = usize> {
         let (in_order, to_sort) = if self.is_sorted() { (self.len(), 0) } else { (0, self.len()) };
-        let groups = (0..in_order).chain(sorted_indexes(to_sort, |group| self.keys.bytes_of(group)));
-        groups.map(|group| (self.keys.bytes_of(group), group))
+        (0..in_order).chain(sorted_indexes(to_sort, |group| self.key(group)))
+    }
+
+    #[inline(always)]
+    pub(super) fn key(&self, group: usize) -> &[u8] {
+        self.keys.bytes_of(group)
+    }
+
+    /// Prefetches the offsets that [`Self::key`] reads.
+    #[inline(always)]
+    pub(super) fn prefetch_offset(&self, group: usize) {
+        prefetch_at(&self.keys.ends, group.wrapping_sub(1));
+        prefetch_at(&self.keys.ends, group);
     }
 }

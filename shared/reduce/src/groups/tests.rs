@@ -162,6 +162,14 @@ proptest! {
     }
 
     #[test]
+    fn strings_are_encoded_and_decoded_as_if_byte_by_byte(text in "[\0a-z\u{e9}\u{10ffff}]{0,70}") {
+        let mut bytes = vec![7];
+        write_key(&mut bytes, &KeyColumn { column: &Column::String([&text].into_iter().collect()), nulls: None }, 0);
+        prop_assert_eq!(&bytes, &Vec::from_iter([7].into_iter().chain(text.bytes().map(|byte| byte + 1)).chain([0])));
+        prop_assert_eq!(read_key(&mut &bytes[1..], ColumnType::String), Some(Scalar::String(text)));
+    }
+
+    #[test]
     fn encoded_keys_sort_like_their_values(
         a in any::<f64>(),
         b in any::<f64>(),
@@ -275,6 +283,23 @@ fn keys_are_found_after_the_hash_table_grows() {
     texts.sort();
     let expected: String = texts.iter().map(|text| format!("{{\"k\":\"{text}\",\"count\":2}}\n")).collect();
     assert_eq!(String::from_utf8(groups.finish(u64::MAX).unwrap()).unwrap(), expected);
+}
+
+#[test]
+fn blocks_of_short_and_long_keys_match_a_sorted_map() {
+    let mut table = super::KeyTable::default();
+    let mut model = std::collections::BTreeMap::new();
+    for lengths in [1, 40, 40, 3, 9, 40, 1] {
+        let column = Column::String((0..2_000).map(|n| format!("{n:04}{}", "é".repeat(n % lengths))).collect());
+        let nulls = Vec::from_iter((0..2_000).map(|n| n > 1_990));
+        let key = KeyColumn { column: &column, nulls: Some(&nulls) };
+        for (row, group) in table.groups_of(&[key], &[RowState::Valid; 2_000]).into_iter().enumerate() {
+            let mut bytes = Vec::new();
+            write_key(&mut bytes, &key, row);
+            assert_eq!(*model.entry(bytes).or_insert(group), group);
+        }
+    }
+    assert!(table.sorted().map(|group| (table.key(group).to_vec(), group as u32)).eq(model));
 }
 
 /// Storage that keeps no run in memory. Its files are byte vectors, and a damaged one flips a bit on each read.
