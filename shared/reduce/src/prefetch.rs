@@ -8,6 +8,7 @@ pub(super) const ROWS_AHEAD: usize = 16;
 /// The size up to which per-group data fits in the fastest CPU caches together with a block, and so needs no
 /// prefetching.
 const CACHED_BYTES_MAX: usize = 64 << 10;
+const CACHE_LINE_BYTES: usize = 64;
 
 pub(super) fn is_beyond_cache<T>(all: &[T]) -> bool {
     size_of_val(all) > CACHED_BYTES_MAX
@@ -17,6 +18,15 @@ pub(super) fn is_beyond_cache<T>(all: &[T]) -> bool {
 #[inline(always)]
 pub(super) fn prefetch<T>(value: &T) {
     prefetch_at(std::slice::from_ref(value), 0);
+}
+
+/// Prefetches every cache line of a value.
+#[inline(always)]
+pub(super) fn prefetch_whole<T>(value: &T) {
+    prefetch(value);
+    for line in 1..size_of::<T>().div_ceil(CACHE_LINE_BYTES) {
+        prefetch_line(std::ptr::from_ref(value).addr().wrapping_add(line * CACHE_LINE_BYTES));
+    }
 }
 
 /// Like [`prefetch`], for the element at an index, which may be out of bounds.

@@ -301,10 +301,11 @@ fn signed_int(bytes: &[u8]) -> i128 {
 pub(super) struct ProductSum([ExactSum; 2]);
 
 impl ProductSum {
+    /// Adds the product of two results of [`term`].
     #[inline(always)]
-    pub(super) fn add(&mut self, a: Numeric, b: Numeric) {
+    pub(super) fn add(&mut self, a: Option<(i64, i32)>, b: Option<(i64, i32)>) {
         let [low, high] = &mut self.0;
-        let Some((a, b)) = term(a).zip(term(b)) else {
+        let Some((a, b)) = a.zip(b) else {
             low.special = NAN;
             return;
         };

@@ -6,7 +6,7 @@ use super::word_log::WordLog;
 use super::{AggregateResult, AggregateRows, Aggregator, NO_GROUP, Numeric, PassNeed};
 use crate::ReduceError;
 use crate::kernels::count_valid;
-use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_at};
+use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_at, prefetch_whole};
 use quipu_spec::block::{Column, Decimals, RowState};
 use quipu_spec::job::Reduction;
 use std::borrow::Cow;
@@ -98,6 +98,12 @@ impl<L: Aggregator> AggregatorStates<L> {
     fn push_rows(&mut self, rows: &AggregateRows<'_>, groups: &[u32], selected: &[usize]) {
         let prefetches = is_beyond_cache(&self.states);
         for (index, row) in selected.iter().copied().enumerate() {
+            if prefetches
+                && let Some(later) = selected.get(index + ROWS_AHEAD)
+                && let Some(state) = self.states.get(groups[*later] as usize)
+            {
+                prefetch_whole(state);
+            }
             if prefetches
                 && let Some(later) = selected.get(index + ROWS_AHEAD / 2)
                 && let Some(state) = self.states.get(groups[*later] as usize)

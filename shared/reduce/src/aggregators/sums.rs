@@ -1,7 +1,7 @@
 //! Aggregators for counts, and for the statistics that are derived from exact sums of values and of their products.
 //! Each result is rounded only once.
 
-use super::dyadic::{Dyadic, ExactSum, ProductSum};
+use super::dyadic::{Dyadic, ExactSum, ProductSum, term};
 use super::totals::{FLOAT_TERM_BITS, Needs, TotalsLayout};
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
@@ -246,6 +246,7 @@ impl Aggregator for SpreadAggregator {
         let x = Numeric::at(rows.values, row);
         *count += 1;
         sum.add(x);
+        let x = term(x);
         squares.add(x, x);
     }
 
@@ -334,6 +335,7 @@ impl Aggregator for PairAggregator {
         state.count += 1;
         state.sums[0].add(y);
         state.sums[1].add(x);
+        let (y, x) = (term(y), term(x));
         state.products[0].add(x, y);
         if self.squares {
             state.products[1].add(y, y);
