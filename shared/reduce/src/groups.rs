@@ -231,7 +231,7 @@ impl GroupReducers {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.memory_bytes() - self.table.slot_bytes() as u64 + self.table.nominal_slot_bytes() as u64 > SHARD_BYTES_MAX
+        self.memory_bytes() > SHARD_BYTES_MAX
     }
 
     pub(super) fn may_take_passes(&self) -> bool {

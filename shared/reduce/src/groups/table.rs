@@ -19,10 +19,6 @@ use std::hash::BuildHasher;
 /// The minimum number of slots in the hash table. The table also has at least two slots for each short key.
 const SLOTS_MIN: usize = 1 << 10;
 
-fn slots_for(keys: usize) -> usize {
-    SLOTS_MIN.max((2 * keys + 1).next_power_of_two())
-}
-
 /// Keys stored contiguously.
 #[derive(Clone, Debug, Default)]
 struct KeyList {
@@ -83,18 +79,8 @@ impl KeyTable {
         self.keys.bytes.len()
     }
 
-    pub(super) fn slot_bytes(&self) -> usize {
-        size_of_val(&*self.slots) + self.long.memory_bytes()
-    }
-
-    /// Returns the size that the slots would have if all keys were short. It decides where a full shard ends, on which
-    /// workers of different releases must agree, because verification compares their partials.
-    pub(super) fn nominal_slot_bytes(&self) -> usize {
-        if self.slots.is_empty() { 0 } else { slots_for(self.len()) * size_of::<KeySlot>() }
-    }
-
     pub(super) fn memory_bytes(&self) -> usize {
-        let indexes = self.slot_bytes() + self.direct.memory_bytes();
+        let indexes = size_of_val(&*self.slots) + self.long.memory_bytes() + self.direct.memory_bytes();
         indexes + size_of_val(&*self.keys.ends) + self.keys.bytes.len() + self.scratch.bytes.len()
     }
 
@@ -168,7 +154,7 @@ impl KeyTable {
 
     #[cold]
     fn grow(&mut self) {
-        let more = vec![FREE; slots_for(self.short_keys())];
+        let more = vec![FREE; SLOTS_MIN.max((2 * self.short_keys() + 1).next_power_of_two())];
         if self.slots.is_empty() {
             self.slots = more;
             for group in 0..self.len() {
