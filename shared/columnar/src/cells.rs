@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// Minimum total size of a block's strings at which strings that several rows share are copied once, not per row.
 const SHARED_BYTES_MIN: u64 = 1024 * 1024;
 /// The length of the longest string that fits in its view.
-const INLINE_BYTES_MAX: u32 = 12;
+pub(super) const INLINE_BYTES_MAX: u32 = 12;
 
 pub(super) const MILLISECONDS_A_DAY: i64 = 86_400_000;
 
