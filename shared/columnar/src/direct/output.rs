@@ -61,15 +61,15 @@ impl OutputColumn {
         let mut out = DecodedCells { values: &mut self.values, nulls: &mut self.nulls, too_long: Vec::new() };
         self.pages.guarded(|pages| pages.read_rows(rows, offsets, &mut out))?;
         let nulls = out.spread().then(|| NullBuffer::new(!&packed(&self.nulls)));
-        self.array(nulls).map_err(|error| invalid(TableFormat::Parquet, error))
+        self.array(rows, nulls).map_err(|error| invalid(TableFormat::Parquet, error))
     }
 
-    fn array(&mut self, nulls: Option<NullBuffer>) -> Result<ArrayRef, ArrowError> {
+    fn array(&mut self, rows: &Range<u64>, nulls: Option<NullBuffer>) -> Result<ArrayRef, ArrowError> {
         let ty = &self.pages.stored;
         let values = match &mut self.values {
             Column::Boolean(flags) => return Ok(Arc::new(BooleanArray::new(packed(flags), nulls))),
             Column::String(texts) => {
-                let is_sparse = texts.len() < SHARING_ROWS_MIN && texts.longest() <= ROW_TEXT_BYTES_MAX as usize;
+                let is_sparse = is_sparse(&self.pages, rows, texts) && texts.longest() <= ROW_TEXT_BYTES_MAX as usize;
                 let (Texts::Coded { dictionary, codes }, false) = (&mut *texts, is_sparse) else {
                     return Ok(Arc::new(text_array(texts.plain(), &self.nulls)));
                 };
@@ -84,6 +84,20 @@ impl OutputColumn {
         };
         let data = Int8Array::new_null(0).into_data().into_builder().data_type(ty.clone());
         data.len(self.nulls.len()).buffers(vec![values]).nulls(nulls).build().map(make_array)
+    }
+}
+
+/// Returns whether copying `texts`, the strings selected from `rows`, costs less than converting their dictionary. It
+/// assumes that the rest of the row group is selected at the same rate, and that a row costs as much as two entries.
+fn is_sparse(pages: &DirectColumn, rows: &Range<u64>, texts: &Texts) -> bool {
+    match (texts, &pages.chunk) {
+        _ if texts.len() < SHARING_ROWS_MIN => true,
+        (Texts::Coded { dictionary, .. }, Some((group, _))) => {
+            let group = pages.file.rows_of_group(*group);
+            let selected = (group.end - group.start).saturating_mul(texts.len() as u64) / (rows.end - rows.start);
+            selected < dictionary.len() as u64 / 2
+        }
+        _ => false,
     }
 }
 

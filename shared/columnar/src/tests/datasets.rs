@@ -158,7 +158,7 @@ fn large_dictionary_serves_sparse_and_dense_selections() {
     let batch = RecordBatch::try_from_iter([("c", Arc::new(texts) as ArrayRef)]).unwrap();
     // The dictionary overflows in the third block, and plain pages follow.
     let bytes = written(&batch, WriterProperties::builder().set_dictionary_page_size_limit(80_000).build());
-    for counts in [[2, 4_096, 64, 2], [64; 4], [0, 0, 0, 64]] {
+    for counts in [[2, 4_096, 64, 2], [64; 4], [0, 0, 0, 64], [300, 4_096, 300, 300]] {
         let mut reader = dataset(vec![slice(&bytes, 1)], &schema(&bytes), &[], Decode::AllTyped.deferred());
         for (block, count) in counts.into_iter().enumerate() {
             reader.begin_block(&mut Block::default()).unwrap();
