@@ -252,7 +252,7 @@ impl Engine {
             self.explain_failed(block, typed.defers(), failed_state, values)?;
         }
         if typed.has_texts() {
-            self.evaluator.charge_texts(self.registers.wide.text_bytes);
+            self.evaluator.charge_texts(self.registers.wide.charged_bytes());
         }
         if let (Some(typed), Some(program)) = (typed.nulls(), plan.nulls()) {
             self.mark_nulls(typed, program, block, values);
@@ -340,10 +340,14 @@ impl Engine {
         self.widened.fill(typed, block);
         self.wide.resize(block.len, 0);
         let inputs = self.widened.inputs(typed, block);
+        let unmarked = |marks: &[u64]| marks.iter().filter(|mark| **mark == 0).count();
+        let unmarked_before = typed.has_texts().then(|| unmarked(&self.marks));
         // The program that finds null rows normally needs no failure checks: any row that would fail in it has already
         // failed while the formula's value was computed.
         let checks = if typed.defers() { RowChecks::Mark(&mut self.marks) } else { RowChecks::Proven };
         program.run(&mut self.registers, &inputs, ResultSlots::Bits(&mut [&mut self.wide]), checks);
+        // This program has its own memos, so it can run out of space for strings where the formula's program did not.
+        self.registers.wide.is_incomplete |= unmarked_before.is_some_and(|before| unmarked(&self.marks) < before);
         if typed.defers() {
             // Do not set marked rows to null. They were re-evaluated on evalexpr, which has already set their final
             // state.

@@ -3,7 +3,7 @@
 use super::{Engine, Plan};
 use quipu_formula::{Definitions, Evaluator, Formula, FormulaLimits};
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Block, Column, RowError, RowState, Values};
+use quipu_spec::block::{Block, Column, RowError, RowState, Texts, Values};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
 use quipu_spec::decimal::{Decimal, POWERS_OF_TEN};
 use quipu_spec::error::Code;
@@ -553,4 +553,54 @@ fn column_of_an_unexpected_type_falls_back_to_evalexpr() {
     let mut values = Values::default();
     Engine::new(&plan).evaluate(&block, None, OnError::Skip, &mut values);
     assert_eq!(values.column, Column::Float(vec![1.5, 2.5]));
+}
+
+#[test]
+fn memoised_calls_match_the_tree_evaluator() {
+    // With these days, a memo hits, fills up and restarts, gives up, and meets a call that fails.
+    let days: [fn(i64) -> i64; 4] = [|row| row * 7 % 300, |row| row / 4, |row| row, |row| 3 - row / 4000];
+    let mut block = block(3000, true);
+    let selected = Vec::from_iter((0..block.len).map(|row| row % 50 != 0));
+    for (text, days) in [
+        (r#"date_format(d, "%Y é %j")"#, &days[..3]),
+        (r#"if(date_format(c, "%d") < "15", date_format(d, "%m") + date_format(d, ""), null)"#, &days[..1]),
+        (r#"repeat("é", i)"#, &days[3..]),
+        ("eomonth(d, 1)", &days[..2]),
+    ] {
+        let case = Case::new(text, &[], &[TierChoice::Interpreter]);
+        let (choice, plan) = &case.plans[0];
+        for day in days {
+            let mut engine = Engine::new(plan);
+            let mut values = Values::default();
+            for first in (0..21_000).step_by(block.len) {
+                let days = Vec::from_iter((first..).take(block.len).map(day));
+                block.columns[2] = Column::Int(days.clone());
+                block.columns[5..7].fill(Column::Date(days));
+                engine.evaluate(&block, Some(&selected), OnError::Null, &mut values);
+                let expected = plan.evaluator().evaluate_where(&block, Some(&selected), OnError::Null);
+                assert_same(text, *choice, &values, &expected);
+            }
+            assert_eq!(engine.main_tier(), quipu_spec::evaluation::EvalTier::Interpreter, "{text}");
+        }
+    }
+}
+
+#[test]
+fn memoised_strings_keep_their_dictionary() {
+    let case = Case::new(r#"date_format(d, "%Y")"#, &[], &[TierChoice::Interpreter]);
+    let mut engine = Engine::new(&case.plans[0].1);
+    let mut dictionary = || {
+        let mut values = Values::default();
+        engine.evaluate(&block(300, true), None, OnError::Null, &mut values);
+        let Column::String(Texts::Coded { dictionary, .. }) = values.column else { panic!("the strings are plain") };
+        dictionary
+    };
+    assert!(Arc::ptr_eq(&dictionary(), &dictionary()));
+}
+
+#[test]
+fn computed_constant_patterns_match_the_tree_evaluator() {
+    for text in [r#"like(lower(land), lower("%E%"))"#, r#"if(b, like(land, upper("%ö%")), like(land, trim(" ")))"#] {
+        Case::new(text, &[], &[TierChoice::Interpreter]).check(&block(300, true), None, OnError::Null);
+    }
 }

@@ -8,7 +8,7 @@ use super::calls::{CHUNK_ROWS, CallContext, skipped_rows};
 use super::interpreter::{REGISTERS_MAX, RegisterProgram, Registers};
 use super::lanes::{self, DecimalLanes, Lanes, RowChecks};
 use super::loops::{CallRows, LoopBuffers, LoopProgram};
-use super::texts::{self, CallArgument, Target, TextLanes};
+use super::texts::{self, CallArgument, Memo, Target, TextLanes};
 use quipu_ir::{
     BinaryOperation, ExpensiveFunction, Instruction, Operation, Register, RegisterType, TypedFormula, UnaryOperation,
 };
@@ -17,7 +17,14 @@ use quipu_kernel::decimal;
 use quipu_kernel::decimal::DecimalPair;
 use quipu_spec::block::Texts;
 use quipu_spec::decimal::Decimal;
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The maximum number of call sites that one engine memoises.
+const MEMOS_MAX: usize = 8;
+
+static NEXT_PROGRAM_ID: AtomicU64 = AtomicU64::new(0);
 
 /// A typed formula, ready to be interpreted. Shared by threads.
 #[derive(Debug)]
@@ -28,6 +35,8 @@ pub(super) enum Interpreted {
 
 #[derive(Debug)]
 pub(super) struct WideProgram {
+    /// Distinguishes the programs of a plan, which share their registers.
+    id: u64,
     instructions: Vec<Instruction>,
     decimals: Vec<Decimal>,
     texts: Vec<String>,
@@ -43,12 +52,21 @@ pub(super) struct WideRegisters {
     decimals: Vec<Vec<Decimal>>,
     texts: Vec<Texts>,
     /// The total size in bytes of the strings built for the last block.
-    pub(super) text_bytes: usize,
+    text_bytes: usize,
     /// Whether a `Select`, which otherwise cannot fail, has run out of space for strings. The whole block must then run
     /// on the tree-walking evaluator.
     pub(super) is_incomplete: bool,
     pub(super) calls: CallContext,
     pub(super) loops: LoopBuffers,
+    /// The memo of each call site, by program id and instruction index.
+    memos: BTreeMap<(u64, usize), Memo>,
+}
+
+impl WideRegisters {
+    /// Returns the size in bytes of the last block's strings and of the memos.
+    pub(super) fn charged_bytes(&self) -> usize {
+        self.text_bytes + self.memos.values().map(Memo::memory_bytes).sum::<usize>()
+    }
 }
 
 /// The inputs of a formula. Each input has an entry in all three lists, but only the list of its type holds values.
@@ -78,6 +96,7 @@ impl Interpreted {
             return RegisterProgram::new(formula).map(Self::Bits);
         }
         let program = WideProgram {
+            id: NEXT_PROGRAM_ID.fetch_add(1, Ordering::Relaxed),
             instructions: instructions.to_vec(),
             decimals: formula.decimals().to_vec(),
             texts: formula.texts().to_vec(),
@@ -229,17 +248,18 @@ impl WideProgram {
     /// Runs an instruction that takes or returns strings. Returns the rows that failed.
     fn with_texts(
         &self,
-        operation: Operation,
-        registers: &WideRegisters,
+        index: usize,
+        registers: &mut WideRegisters,
         inputs: &BlockInputs<'_>,
         rows: &Range<usize>,
         checks: &RowChecks<'_>,
         target: Target<'_>,
     ) -> Vec<usize> {
+        let mut memos = std::mem::take(&mut registers.memos);
         let limits = registers.calls.text_limits(texts::BLOCK_BYTES_MAX.saturating_sub(registers.text_bytes));
         let bits = |register| self.bits(register, registers, inputs, rows);
         let texts = |register| self.texts(register, registers, inputs);
-        match (operation, checks, target) {
+        let failed = match (self.instructions[index].operation, checks, target) {
             (Operation::Select(condition, yes, no), _, Target::Text(out)) => {
                 texts::select(bits(condition), [yes, no].map(texts), rows.len(), limits, out)
             }
@@ -250,10 +270,20 @@ impl WideProgram {
                     ty => CallArgument::Bits(ty, bits(register)),
                 };
                 let arguments: Vec<CallArgument<'_>> = self.arguments(list).into_iter().map(operand).collect();
-                texts::call(function, &arguments, &skipped_rows(marks, bits(taken)), limits, target)
+                let skipped = skipped_rows(marks, bits(taken));
+                let site = (self.id, index);
+                // Only a formula with strings charges its memos to the memory budget.
+                let is_memoised = self.has_texts && matches!(function, ExpensiveFunction::Body(_));
+                if is_memoised && (memos.len() < MEMOS_MAX || memos.contains_key(&site)) {
+                    memos.entry(site).or_default().call(function, &arguments, &skipped, limits, target)
+                } else {
+                    texts::call(function, &arguments, &skipped, limits, target)
+                }
             }
             _ => unreachable!("the rows of formulas with calls are marked"),
-        }
+        };
+        registers.memos = memos;
+        failed
     }
 
     /// Runs one instruction over a chunk. Returns whether a row failed.
@@ -280,7 +310,7 @@ impl WideProgram {
         match ty {
             RegisterType::Text => {
                 let mut to = std::mem::take(&mut registers.texts[index]);
-                let failed = self.with_texts(operation, registers, inputs, rows, &checks, Target::Text(&mut to));
+                let failed = self.with_texts(index, registers, inputs, rows, &checks, Target::Text(&mut to));
                 registers.text_bytes += to.memory_bytes();
                 registers.is_incomplete |= !failed.is_empty() && matches!(operation, Operation::Select(..));
                 registers.texts[index] = to;
@@ -291,7 +321,7 @@ impl WideProgram {
                 to.resize(rows.len(), Decimal::ZERO);
                 let failed = if has_texts {
                     let target = Target::Decimal(&mut to);
-                    mark(&self.with_texts(operation, registers, inputs, rows, &checks, target), checks)
+                    mark(&self.with_texts(index, registers, inputs, rows, &checks, target), checks)
                 } else {
                     self.to_decimals(operation, registers, inputs, rows, &mut to, checks)
                 };
@@ -303,7 +333,7 @@ impl WideProgram {
                 to.resize(rows.len(), 0);
                 let failed = if has_texts {
                     let target = Target::Bits(ty, &mut to);
-                    mark(&self.with_texts(operation, registers, inputs, rows, &checks, target), checks)
+                    mark(&self.with_texts(index, registers, inputs, rows, &checks, target), checks)
                 } else if let Operation::Binary(BinaryOperation::Call(function), list, taken) = operation {
                     let RowChecks::Mark(marks) = checks else {
                         unreachable!("the rows of formulas with calls are marked")

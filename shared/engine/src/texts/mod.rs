@@ -4,6 +4,9 @@
 //! that row again. So this module neither reports errors nor counts fuel exactly.
 
 mod kernels;
+mod memo;
+
+pub(super) use memo::Memo;
 
 use super::lanes::{DecimalLanes, Lanes};
 use quipu_formula::ValueRef;
@@ -60,6 +63,17 @@ impl<'a> CallArgument<'a> {
             self,
             Self::Bits(_, Lanes::All(_)) | Self::Decimal(DecimalLanes::All(_)) | Self::Text(TextLanes::All(_))
         )
+    }
+
+    /// Turns a column whose dictionary has one entry, such as the result of a call with constant arguments, into a
+    /// constant. Kernels compile a constant pattern only once.
+    fn simplified(self) -> Self {
+        match self {
+            Self::Text(TextLanes::Each(Texts::Coded { dictionary, .. })) if dictionary.len() == 1 => {
+                Self::Text(TextLanes::All(dictionary.get(0)))
+            }
+            _ => self,
+        }
     }
 
     fn at(self, row: usize) -> ValueRef<'a> {
@@ -151,6 +165,7 @@ pub(super) fn call(
     limits: TextLimits<'_>,
     target: Target<'_>,
 ) -> Vec<usize> {
+    let arguments = &Vec::from_iter(arguments.iter().map(|argument| argument.simplified()));
     let combinations = if matches!(target, Target::Decimal(_)) { None } else { Combinations::new(arguments, skipped) };
     let Some(Combinations { count, columns, codes }) = combinations else {
         return call_rows(function, arguments, skipped, limits, target);
