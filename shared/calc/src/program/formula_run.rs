@@ -178,10 +178,7 @@ impl<'a> FormulaRun<'a> {
         if let Some(selected) = self.selected.as_ref()
             && (set.formulas.len() > 1 || tested_at > Some(0))
         {
-            for states in values.iter_mut().map(|values| &mut values.states) {
-                let left_out = states.iter_mut().zip(selected).filter(|(_, selected)| !**selected);
-                left_out.for_each(|(state, _)| *state = RowState::Hole);
-            }
+            values.iter_mut().for_each(|values| mark_holes(&mut values.states, selected));
         }
         if on_error == OnError::Null {
             for row in failed_in_condition {
@@ -203,6 +200,12 @@ impl<'a> FormulaRun<'a> {
     /// Deselects the duplicate rows, for which `is_first` is false. `is_first` is null only for rows that have failed.
     fn remove_duplicates(&mut self, is_first: &Values) {
         let selected = self.selected.get_or_insert_with(|| vec![true; is_first.states.len()]);
+        if let Column::Boolean(flags) = &is_first.column {
+            for ((selected, state), flag) in selected.iter_mut().zip(&is_first.states).zip(flags) {
+                *selected &= (*state != RowState::Valid) | *flag;
+            }
+            return;
+        }
         for (row, (selected, state)) in selected.iter_mut().zip(&is_first.states).enumerate() {
             *selected &= *state != RowState::Valid || is_first.column.get(row) != Scalar::Boolean(false);
         }
@@ -244,8 +247,7 @@ impl<'a> FormulaRun<'a> {
                     }
                 }
                 if let Some(selected) = &self.selected {
-                    let left_out = values.states.iter_mut().zip(selected).filter(|(_, selected)| !**selected);
-                    left_out.for_each(|(state, _)| *state = RowState::Hole);
+                    mark_holes(&mut values.states, selected);
                 }
             }
         } else if joined.takes_nulls || !has_nulls {
@@ -387,6 +389,13 @@ impl<'a> FormulaRun<'a> {
         let failed = errors.iter().map(|error| (error.row - block.first_row) as usize).collect();
         self.add_errors(errors);
         Ok(failed)
+    }
+}
+
+/// Marks the rows that are not `selected` as holes. The loop has no branch, so that it is vectorised.
+fn mark_holes(states: &mut [RowState], selected: &[bool]) {
+    for (state, selected) in states.iter_mut().zip(selected) {
+        *state = std::hint::select_unpredictable(*selected, *state, RowState::Hole);
     }
 }
 
