@@ -1,29 +1,40 @@
 //! Holds and sorts a partition's rows in memory, so that a scan can read them in an order other than the input order.
 
 use crate::sort::{KeyList, estimated_bytes};
-use arrow_array::{Int64Array, RecordBatch};
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int64Type;
+use arrow_array::{ArrayRef, Int64Array, RecordBatch, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::ArrowError;
-use arrow_select::interleave::interleave_record_batch;
+use arrow_select::interleave::interleave;
+use std::sync::Arc;
 
 /// The number of rows in a batch of the sorted partition.
 const SORTED_BATCH_ROWS: usize = 16_384;
 /// The memory that sorting takes for each row, apart from its key.
-const SORT_BYTES: usize = 32;
+const SORT_BYTES: usize = 40;
 
-/// The batches of a partition, each with the sort keys of its rows.
+/// The batches of a partition, each with the sort keys and the groups of its rows.
 #[derive(Default)]
 pub(super) struct UnsortedPartition {
-    batches: Vec<(RecordBatch, Rows)>,
+    batches: Vec<(RecordBatch, Rows, Vec<u32>)>,
     bytes: usize,
 }
 
 impl UnsortedPartition {
-    /// Adds a batch with its sort keys.
-    pub(super) fn push(&mut self, batch: RecordBatch, keys: Rows) {
+    /// Adds a batch with its sort keys and groups. Only its first `columns` are kept: the row numbers and the arguments.
+    pub(super) fn push(
+        &mut self,
+        batch: &RecordBatch,
+        columns: usize,
+        keys: Rows,
+        groups: Vec<u32>,
+    ) -> Result<(), ArrowError> {
         // Count the sort's memory now, so that an oversized partition fails before that memory is allocated.
+        // All columns count, because those of a decoded chunk share one buffer.
         self.bytes += estimated_bytes(batch.columns()) + keys.size() + batch.num_rows() * SORT_BYTES;
-        self.batches.push((batch, keys));
+        self.batches.push((batch.project(&Vec::from_iter(0..columns))?, keys, groups));
+        Ok(())
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -32,12 +43,14 @@ impl UnsortedPartition {
 
     /// Sorts the rows, keeping ties in input order. `is_reversed` means that the batches were pushed in reverse input
     /// order.
-    pub(super) fn sort(mut self, is_reversed: bool) -> SortedPartition {
+    pub(super) fn sort(mut self, is_reversed: bool, group_count: usize) -> SortedPartition {
         if is_reversed {
             self.batches.reverse();
         }
         let (mut batches, mut keys, mut starts) = (Vec::new(), KeyList::default(), vec![0]);
-        for (batch, own) in self.batches {
+        let mut groups = Vec::with_capacity(self.batches.iter().map(|(batch, ..)| batch.num_rows()).sum());
+        for (batch, own, members) in self.batches {
+            groups.extend(members);
             keys.extend(&own);
             starts.push(starts[batches.len()] + batch.num_rows());
             batches.push(batch);
@@ -45,12 +58,32 @@ impl UnsortedPartition {
         let (order, ties) = keys.order_with_ties();
         let mut positions = vec![0; order.len()];
         order.iter().zip(0..).for_each(|(row, position)| positions[*row as usize] = position);
-        SortedPartition { batches, starts, order, ties: ties.into(), positions, bytes: self.bytes }
+        // Number the groups in sorted order, which decides whose error an aggregate reports.
+        let (mut numbers, mut next) = (vec![u32::MAX; group_count], 0);
+        let renumber = |row: &u32| {
+            let number = &mut numbers[groups[*row as usize] as usize];
+            if *number == u32::MAX {
+                (*number, next) = (next, next + 1);
+            }
+            *number
+        };
+        let groups = if group_count > 1 { order.iter().map(renumber).collect() } else { groups };
+        SortedPartition {
+            batches,
+            groups: groups.into(),
+            starts,
+            order,
+            ties: ties.into(),
+            positions,
+            bytes: self.bytes,
+        }
     }
 }
 
 pub(super) struct SortedPartition {
     batches: Vec<RecordBatch>,
+    /// The group of each row in sorted order.
+    groups: UInt32Array,
     /// The index of each batch's first row among all rows, and then their number.
     starts: Vec<usize>,
     /// The indexes of the rows in sorted order.
@@ -67,33 +100,50 @@ impl SortedPartition {
         self.bytes
     }
 
-    /// Returns the number of batches in input order.
-    pub(super) fn input_batches(&self) -> usize {
-        self.batches.len()
-    }
-
     /// Returns the number of batches in sorted order.
     pub(super) fn sorted_batches(&self) -> usize {
         self.order.len().div_ceil(SORTED_BATCH_ROWS)
     }
 
-    /// Returns the sorted batch at `index`, and a number for each of its rows that is equal for rows with the same sort
-    /// key.
-    pub(super) fn sorted_batch(&self, index: usize) -> Result<(RecordBatch, Int64Array), ArrowError> {
-        let first = index * SORTED_BATCH_ROWS;
-        let locate = |row: &u32| {
-            let batch = self.starts.partition_point(|start| *start <= *row as usize) - 1;
-            (batch, *row as usize - self.starts[batch])
-        };
-        let rows = Vec::from_iter(self.order[first..].iter().take(SORTED_BATCH_ROWS).map(locate));
-        Ok((interleave_record_batch(&Vec::from_iter(&self.batches), &rows)?, self.ties.slice(first, rows.len())))
+    /// Returns the input batch that holds a row, and the row's index in that batch.
+    fn locate(&self, row: u32) -> (usize, usize) {
+        let batch = self.starts.partition_point(|start| *start <= row as usize) - 1;
+        (batch, row as usize - self.starts[batch])
     }
 
-    /// Gathers the computed values for the input batch at `index`, in input order. `values` holds the computed values
-    /// of each sorted batch.
-    pub(super) fn in_input_order(&self, values: &[RecordBatch], index: usize) -> Result<RecordBatch, ArrowError> {
+    /// Returns the row number of a `row` of the sorted batch at `index`.
+    pub(super) fn row_number(&self, index: usize, row: usize) -> i64 {
+        let (batch, row) = self.locate(self.order[index * SORTED_BATCH_ROWS + row]);
+        self.batches[batch].column(0).as_primitive::<Int64Type>().value(row)
+    }
+
+    /// Returns the sorted batch at `index`, and the group of each of its rows. Instead of row numbers, its first column
+    /// holds numbers that are equal for rows with the same sort key.
+    pub(super) fn sorted_batch(&self, index: usize) -> Result<(RecordBatch, UInt32Array), ArrowError> {
+        let (first, types) = (index * SORTED_BATCH_ROWS, self.batches[0].schema());
+        let len = SORTED_BATCH_ROWS.min(self.order.len() - first);
+        let mut columns: Vec<ArrayRef> = vec![Arc::new(self.ties.slice(first, len))];
+        if types.fields().len() > 1 {
+            let rows = Vec::from_iter(self.order[first..][..len].iter().map(|row| self.locate(*row)));
+            for column in 1..types.fields().len() {
+                let parts = Vec::from_iter(self.batches.iter().map(|batch| batch.column(column).as_ref()));
+                columns.push(interleave(&parts, &rows)?);
+            }
+        }
+        Ok((RecordBatch::try_new(types, columns)?, self.groups.slice(first, len)))
+    }
+
+    /// Returns the row numbers and the computed values of the input batch at `index`. `values` holds the computed
+    /// columns of each sorted batch.
+    pub(super) fn in_input_order(&self, values: &[Vec<ArrayRef>], index: usize) -> Result<Vec<ArrayRef>, ArrowError> {
         let positions = self.positions[self.starts[index]..self.starts[index + 1]].iter().map(|at| *at as usize);
-        let rows = positions.map(|at| (at / SORTED_BATCH_ROWS, at % SORTED_BATCH_ROWS));
-        interleave_record_batch(&Vec::from_iter(values), &Vec::from_iter(rows))
+        let rows = Vec::from_iter(positions.map(|at| (at / SORTED_BATCH_ROWS, at % SORTED_BATCH_ROWS)));
+        // The numbers are copied, so that they do not keep a decoded chunk alive.
+        let numbers = self.batches[index].column(0).as_primitive::<Int64Type>().values().to_vec();
+        let mut columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(numbers))];
+        for call in 0..values.first().map_or(0, Vec::len) {
+            columns.push(interleave(&Vec::from_iter(values.iter().map(|batch| batch[call].as_ref())), &rows)?);
+        }
+        Ok(columns)
     }
 }

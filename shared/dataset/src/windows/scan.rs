@@ -13,7 +13,7 @@ use super::{ChunkCodec, KeyedChunks, WindowError, key_column, key_rows, span_row
 use crate::encode::decode_arrow;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::ArrowError;
 use arrow_select::take::take;
 use quipu_calc::budget::ByteBudget;
@@ -116,7 +116,10 @@ impl<'a> PartitionScan<'a> {
         if self.scan.order.is_empty() {
             while self.is_aggregating() {
                 read(&mut |chunk| {
-                    self.decode(chunk)?.iter().try_for_each(|batch| self.aggregate(batch))?;
+                    if let Some(batch) = self.decode(chunk)? {
+                        let groups = self.groups.numbers(self.scan, &batch).map_err(WindowError::from)?;
+                        self.aggregate(&batch, &groups)?;
+                    }
                     write(Vec::new(), self.memory_bytes())
                 })?;
                 self.end_pass()?;
@@ -124,16 +127,17 @@ impl<'a> PartitionScan<'a> {
             read(&mut |chunk| write(self.stream(chunk)?, self.memory_bytes()))?;
             return Ok(self.take_held());
         }
-        let mut rows = UnsortedPartition::default();
+        let (mut rows, mut shards) = (UnsortedPartition::default(), Vec::new());
         read(&mut |chunk| {
-            self.hold(chunk, &mut rows)?;
+            shards.push((self.hold(chunk, &mut rows)?, self.defaults(chunk)));
             write(Vec::new(), self.memory_bytes() + rows.memory_bytes() as u64)
         })?;
-        let rows = rows.sort(self.scan.is_reversed);
+        let rows = rows.sort(self.scan.is_reversed, self.groups.len());
         let mut held = rows.memory_bytes();
         while self.is_aggregating() {
             for index in 0..rows.sorted_batches() {
-                self.aggregate(&rows.sorted_batch(index).map_err(WindowError::from)?.0)?;
+                let (batch, groups) = rows.sorted_batch(index).map_err(WindowError::from)?;
+                self.aggregate(&batch, groups.values())?;
                 write(Vec::new(), self.memory_bytes() + held as u64)?;
             }
             self.end_pass()?;
@@ -141,15 +145,19 @@ impl<'a> PartitionScan<'a> {
         let mut values = Vec::new();
         for step in 0..rows.sorted_batches() {
             let batch = self.compute_sorted(&rows, step)?;
-            held += batch.get_array_memory_size();
+            held += batch.iter().map(Array::get_array_memory_size).sum::<usize>();
             values.push(batch);
             write(Vec::new(), self.memory_bytes() + held as u64)?;
         }
         if self.scan.is_reversed {
             values.reverse();
         }
-        (0..rows.input_batches())
-            .try_for_each(|index| write(self.restore(&rows, &values, index)?, self.memory_bytes() + held as u64))?;
+        let mut index = 0;
+        for (has_rows, defaults) in shards {
+            let chunks = if has_rows { self.restore(&rows, &values, index)? } else { Vec::new() };
+            index += usize::from(has_rows);
+            write(self.end_shard(defaults, chunks)?, self.memory_bytes() + held as u64)?;
+        }
         Ok(self.take_held())
     }
 
@@ -194,6 +202,30 @@ impl<'a> PartitionScan<'a> {
         Ok(())
     }
 
+    /// Returns the default values of a shard whose duplicates have been removed. They belong to the first partition.
+    fn defaults(&self, input: ScanInput<'_>) -> Option<Arc<NumberedRows>> {
+        let ScanInput::Held(arguments, partition) = input else { return None };
+        arguments.defaults.clone().filter(|_| partition.is_none_or(|own| own == self.scan.partitions.start))
+    }
+
+    /// Emits a shard's `defaults`, and returns all of its `chunks` in the key order that a run requires.
+    fn end_shard(
+        &mut self,
+        defaults: Option<Arc<NumberedRows>>,
+        mut chunks: KeyedChunks,
+    ) -> Result<KeyedChunks, WindowError> {
+        if let Some(defaults) = defaults {
+            for (key, values) in self.spans(&defaults.batch(&[0, 1], None)?) {
+                self.emit(key, values, &mut chunks)?;
+            }
+        }
+        // Even without `defaults`, the chunks may include those of earlier shards that no longer fit in memory.
+        if !self.scan.is_reversed {
+            chunks.sort_by_key(|(key, _)| *key);
+        }
+        Ok(chunks)
+    }
+
     /// Processes this partition's chunk from the next shard, in the scan's direction, and returns the result chunks for
     /// its rows.
     ///
@@ -214,25 +246,28 @@ impl<'a> PartitionScan<'a> {
         }
         let mut chunks = Vec::new();
         for (key, rows) in spans {
-            let values = self.compute(&rows, rows.column(0))?;
+            let (groups, numbers) = (self.groups.numbers(self.scan, &rows)?.into(), rows.column(0));
+            let mut columns = self.compute(&rows, &groups, &|row| numbers.as_primitive::<Int64Type>().value(row))?;
+            columns.insert(0, Arc::clone(numbers));
+            let values = RecordBatch::try_new(Arc::clone(&self.scan.types), columns)?;
             self.emit(key, values, &mut chunks)?;
         }
-        Ok(chunks)
+        self.end_shard(self.defaults(chunk), chunks)
     }
 
-    fn hold(&self, chunk: ScanInput<'_>, rows: &mut UnsortedPartition) -> Result<(), WindowError> {
-        if let Some(batch) = self.decode(chunk)? {
-            let keys = key_rows(self.scan, &batch, &self.scan.order)?;
-            rows.push(batch, keys);
-        }
-        Ok(())
+    /// Adds a shard's rows to `rows`, and returns whether it has any.
+    fn hold(&mut self, chunk: ScanInput<'_>, rows: &mut UnsortedPartition) -> Result<bool, WindowError> {
+        let Some(batch) = self.decode(chunk)? else { return Ok(false) };
+        let keys = key_rows(self.scan, &batch, &self.scan.order)?;
+        rows.push(&batch, self.scan.keys.start, keys, self.groups.numbers(self.scan, &batch)?)?;
+        Ok(true)
     }
 
     /// Computes the window function results for the `step`-th sorted batch, counted in the scan's direction.
-    fn compute_sorted(&mut self, rows: &SortedPartition, step: usize) -> Result<RecordBatch, WindowError> {
-        let (batch, ties) =
-            rows.sorted_batch(if self.scan.is_reversed { rows.sorted_batches() - 1 - step } else { step })?;
-        self.compute(&batch, &(Arc::new(ties) as ArrayRef))
+    fn compute_sorted(&mut self, rows: &SortedPartition, step: usize) -> Result<Vec<ArrayRef>, WindowError> {
+        let index = if self.scan.is_reversed { rows.sorted_batches() - 1 - step } else { step };
+        let (batch, groups) = rows.sorted_batch(index)?;
+        self.compute(&batch, &groups, &|row| rows.row_number(index, row))
     }
 
     /// Returns the result chunks for the input batch at `index`, gathered from `values`, the results of all sorted
@@ -240,11 +275,12 @@ impl<'a> PartitionScan<'a> {
     fn restore(
         &mut self,
         rows: &SortedPartition,
-        values: &[RecordBatch],
+        values: &[Vec<ArrayRef>],
         index: usize,
     ) -> Result<KeyedChunks, WindowError> {
         let mut chunks = Vec::new();
-        for (key, values) in self.spans(&rows.in_input_order(values, index)?) {
+        let batch = RecordBatch::try_new(Arc::clone(&self.scan.types), rows.in_input_order(values, index)?)?;
+        for (key, values) in self.spans(&batch) {
             self.emit(key, values, &mut chunks)?;
         }
         Ok(chunks)
@@ -267,14 +303,13 @@ impl<'a> PartitionScan<'a> {
         self.aggregates.iter().any(|state| state.values().is_none())
     }
 
-    fn aggregate(&mut self, batch: &RecordBatch) -> Result<(), WindowError> {
-        let members = self.groups.numbers(self.scan, batch)?;
+    fn aggregate(&mut self, batch: &RecordBatch, members: &[u32]) -> Result<(), WindowError> {
         for (state, values) in self.aggregates.iter_mut().zip(&self.scan.values) {
             let argument = |index| {
                 if state.compares() { key_column(self.scan, batch, index) } else { Arc::clone(batch.column(index)) }
             };
             let arguments = Vec::from_iter(values.clone().map(argument));
-            state.push(&arguments, &members, self.groups.len())?;
+            state.push(&arguments, members, self.groups.len())?;
         }
         Ok(())
     }
@@ -284,16 +319,20 @@ impl<'a> PartitionScan<'a> {
         calls.try_for_each(|(state, field)| state.end_pass(field.name(), self.groups.len(), field.data_type()))
     }
 
-    /// Computes the window function results for `batch`, the scan's next rows. `ties` has equal numbers for rows with
-    /// the same sort key.
-    fn compute(&mut self, batch: &RecordBatch, ties: &ArrayRef) -> Result<RecordBatch, WindowError> {
-        let groups = UInt32Array::from(self.groups.numbers(self.scan, batch)?);
-        let (mut columns, mut overflows) = (vec![Arc::clone(batch.column(0))], Vec::new());
+    /// Computes a column for each call from `batch`, the scan's next rows. Its first column has equal numbers for rows
+    /// with the same sort key.
+    fn compute(
+        &mut self,
+        batch: &RecordBatch,
+        groups: &UInt32Array,
+        row_number: &dyn Fn(usize) -> i64,
+    ) -> Result<Vec<ArrayRef>, WindowError> {
+        let (mut columns, mut overflows) = (Vec::new(), Vec::new());
         for values in self.aggregates.iter().filter_map(AggregateState::values) {
-            columns.push(take(values, &groups, None)?);
+            columns.push(take(values, groups, None)?);
         }
         for (index, state) in self.running.iter_mut().enumerate() {
-            let arguments = self.scan.values[index].clone().next().map_or(ties, |column| batch.column(column));
+            let arguments = batch.column(self.scan.values[index].clone().next().unwrap_or(0));
             match state.compute(
                 arguments,
                 (groups.values(), self.groups.len()),
@@ -305,8 +344,8 @@ impl<'a> PartitionScan<'a> {
         }
         // Report the first overflowing row of any call, so that the error does not depend on where batches end.
         if let Some((index, call)) = overflows.into_iter().min() {
-            return Err(WindowError::Overflow(call.clone(), batch.column(0).as_primitive::<Int64Type>().value(index)));
+            return Err(WindowError::Overflow(call.clone(), row_number(index)));
         }
-        Ok(RecordBatch::try_new(Arc::clone(&self.scan.types), columns)?)
+        Ok(columns)
     }
 }

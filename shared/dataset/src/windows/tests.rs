@@ -8,7 +8,7 @@ use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{JobProgram, ProgramInput};
 use quipu_calc::windows::{WindowCall, WindowFunction};
 use quipu_calc::{FormulaLimits, TierChoice};
-use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec};
+use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, OnError, SortKey};
 
 const ROWS: usize = 200;
 
@@ -85,19 +85,25 @@ enum Route {
     Whole,
 }
 
+fn sweep(formula: &str, rows: i64, descending_by: Option<&str>) -> JobSpec {
+    let axes = vec![Axis { name: "i".into(), values: AxisValues::IntRange { start: 0, stop: rows, step: 1 } }];
+    let order_by = Vec::from_iter(descending_by.map(|key| SortKey { column: key.into(), descending: true }));
+    JobSpec { order_by, ..JobSpec::new(JobKind::Sweep { formula: formula.into(), name: "result".into(), axes }) }
+}
+
 /// Computes the window function of a sweep in two shards, and returns the output for the rows after the first block.
-fn swept(formula: &str, route: Route) -> Bytes {
-    let axes = vec![Axis { name: "i".into(), values: AxisValues::IntRange { start: 0, stop: 10_000, step: 1 } }];
-    let spec = JobSpec::new(JobKind::Sweep { formula: formula.into(), name: "result".into(), axes });
-    let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
+fn swept(spec: &JobSpec, rows: u64, route: Route) -> Result<Bytes, WindowError> {
+    let program = JobProgram::compile(spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
     let memory = RunMemory::new(ByteBudget::new("memory", 1 << 30));
     let run = |program: &JobProgram, rows, lookups: &[_]| {
         program.run_with(rows, &ProgramInput::Generated, lookups, &Arc::default(), &memory).unwrap()
     };
     let pass = &program.window_passes()[0];
     let scan = &pass.scans[0];
-    let mut shards = [0..8_192, 8_192..10_000].map(|rows| {
+    let mut failures = Vec::new();
+    let mut shards = [0..8_192, 8_192..rows].map(|rows| {
         let output = run(&pass.arguments, rows, &[]);
+        failures.extend(output.errors.iter().cloned());
         (partition(pass, &output).unwrap(), HeldArguments::new(pass, &output, memory.budget()).unwrap().unwrap())
     });
     if scan.is_reversed {
@@ -121,16 +127,19 @@ fn swept(formula: &str, route: Route) -> Bytes {
                 _ => take(ScanInput::Held(columns, number)),
             })
         };
+        let mut keys = Vec::new();
         let values = PartitionScan::new(pass, scan).unwrap().holding(budget.as_ref()).run(&read, &mut |more, _| {
+            keys.extend(more.iter().map(|(key, _)| *key));
             chunks.extend(more.into_iter().map(|(_, chunk)| Bytes::from(chunk)));
             Ok(())
         });
-        held.extend(values.unwrap().map(Arc::new));
+        held.extend(values?.map(Arc::new));
+        assert!(scan.is_reversed || keys.is_sorted());
     }
     assert_eq!(chunks.is_empty(), matches!(route, Route::Whole | Route::Partitions(u64::MAX)));
-    let rows = BLOCK_ROWS..10_000;
-    let values = values_within(scan, &rows, (&chunks, &held), &Arc::default()).unwrap();
-    run(&program, rows, &[values]).bytes
+    let rows = BLOCK_ROWS..rows;
+    let values = values_within(scan, &rows, (&chunks, &held), &failures.into()).unwrap();
+    Ok(run(&program, rows, &[values]).bytes)
 }
 
 #[test]
@@ -142,9 +151,56 @@ fn window_values_from_in_memory_columns_match_encoded_chunks() {
         "rank(i % 13, i % 3, i % 2)",
         "over(sum(i * 0.1), i % 100)",
     ] {
-        let expected = swept(formula, Route::Encoded);
+        let spec = sweep(formula, 10_000, None);
+        let expected = swept(&spec, 10_000, Route::Encoded).unwrap();
         for route in [Route::Partitions(u64::MAX), Route::Partitions(50_000), Route::Whole] {
-            assert!(swept(formula, route) == expected, "{formula}, {route:?}");
+            assert!(swept(&spec, 10_000, route).unwrap() == expected, "{formula}, {route:?}");
         }
     }
+}
+
+/// Returns the last column of each output row.
+fn results(spec: &JobSpec, rows: u64, route: Route) -> Vec<i64> {
+    let text = String::from_utf8(swept(spec, rows, route).unwrap().into()).unwrap();
+    text.lines().map(|line| line.trim_end_matches('}').rsplit([',', ':']).next().unwrap().parse().unwrap()).collect()
+}
+
+#[test]
+fn unique_keeps_the_first_row_on_every_route() {
+    let text = r#"if(i % 5 == 0, null, if(i % 5 == 1, "", "é" + str(i % 5)))"#;
+    // With a width of 1, all keys are distinct. Four rows fail.
+    for (width, is_ordered) in [(1, false), (900, false), (900, true), (20_000, true)] {
+        let mut spec = sweep("i", 36_000, is_ordered.then_some("i % 11"));
+        (spec.unique, spec.on_error) =
+            (Some(vec![text.into(), format!("i - i % {width} + 0 % (i % 9000)")]), OnError::Skip);
+        let mut expected = Vec::from_iter((0..36_000).filter(|i| i % 9_000 > 0));
+        expected.sort_by_key(|i| if is_ordered { -(i % 11) } else { 0 });
+        let mut seen = std::collections::HashSet::new();
+        expected.retain(|i| seen.insert((i % 5, i / width)) && *i >= BLOCK_ROWS as i64);
+        expected.sort_unstable();
+        for route in [Route::Encoded, Route::Partitions(u64::MAX), Route::Partitions(20_000), Route::Whole] {
+            assert!(results(&spec, 36_000, route) == expected, "{width}, {is_ordered}, {route:?}");
+        }
+    }
+}
+
+#[test]
+fn ordered_calls_match_their_definition() {
+    let rank: fn(i64) -> i64 = |i| 1 + i % 10 * 600;
+    for (formula, model) in [
+        ("rank(i % 10, str(i % 3))", rank),
+        ("lead(i, 2, i % 3)", |i| i - 6),
+        ("over(first(i), i % 3)", |i| 17_997 + i % 3),
+    ] {
+        let expected = Vec::from_iter((BLOCK_ROWS as i64..18_000).map(model));
+        for route in [Route::Encoded, Route::Whole] {
+            assert!(results(&sweep(formula, 18_000, Some("i")), 18_000, route) == expected, "{formula}, {route:?}");
+        }
+    }
+}
+
+#[test]
+fn ordered_overflow_names_the_input_row() {
+    let spec = sweep("cumsum(if(i < 100, 9223372036854775807, 0))", 18_000, Some("i"));
+    assert!(matches!(swept(&spec, 18_000, Route::Encoded), Err(WindowError::Overflow(_, 99))));
 }
