@@ -6,6 +6,7 @@
 
 mod direct;
 mod exchange;
+mod key_numbers;
 mod keys;
 mod long;
 mod recent;
@@ -16,6 +17,7 @@ mod table;
 pub use exchange::{
     GroupSummary, KeyRanges, KeySamples, RunIndex, count_entries, first_entries, group_file, row_file, sorted_values,
 };
+pub use key_numbers::KeyNumbers;
 pub use rows::column_of_values;
 pub use runs::write_entry;
 pub use runs::{RunFile, RunStorage};

@@ -50,6 +50,8 @@ mod tests;
 pub use aggregators::VALUES_KEPT_MAX;
 pub use confidence::{ErrorBar, finite_floats, number_of, sobol_sums};
 pub use error::ReduceError;
+#[doc(hidden)]
+pub use groups::KeyNumbers;
 pub use groups::{
     CompactedRuns, GroupPlan, GroupReducers, GroupSummary, KeyRanges, KeySamples, RowsSink, RunFile, RunIndex,
     RunStorage, column_of_values, count_entries, first_entries, group_file, result_type, row_file, sorted_values,

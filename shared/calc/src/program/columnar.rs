@@ -155,7 +155,8 @@ impl<'a> ColumnarRows<'a> {
     ) -> Result<Self, StepError> {
         let spec = &*prepared.spec;
         let mut request = prepared.rows_request(range.clone());
-        if prepared.filter.is_some() || prepared.threshold_rows().is_some() {
+        let drops_duplicates = spec.unique.is_some() || prepared.unique_columns.is_some();
+        if drops_duplicates || prepared.filter.is_some() || prepared.threshold_rows().is_some() {
             request.decode = request.decode.deferred();
         }
         let decoded = request.columns(schema);

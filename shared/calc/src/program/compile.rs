@@ -2,6 +2,7 @@
 
 use super::columnar::OpenFile;
 use super::draws::{DrawStep, latin_warning};
+use super::duplicates::UniqueColumns;
 use super::filter::Filter;
 use super::formulas::{FormulaSet, Reduced};
 use super::results::ResultShape;
@@ -109,6 +110,8 @@ pub struct JobProgram {
     /// The spec in `given`, extended by the internal lookups that supply the values of its window functions.
     pub(super) spec: Arc<JobSpec>,
     pub(super) windows: Vec<WindowPass>,
+    /// Set if the program computes the arguments of `unique`, and may drop duplicates.
+    pub(super) unique_columns: Option<UniqueColumns>,
     pub(super) limits: FormulaLimits,
     /// The functions that formulas may call.
     pub(super) definitions: Arc<Definitions>,
@@ -209,6 +212,7 @@ impl JobProgram {
             spec: without_typed_nulls(&lean),
             given: lean,
             windows: Vec::new(),
+            unique_columns: None,
             limits: limits.clone(),
             definitions,
             formulas: None,

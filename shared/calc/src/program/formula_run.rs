@@ -164,7 +164,7 @@ impl<'a> FormulaRun<'a> {
                 failed_in_condition = self.select(block, on_error, values)?;
             }
             if let Some((index, _)) = set.unique.filter(|(_, own)| *own == stage) {
-                self.remove_duplicates(&values[index]);
+                self.remove_duplicates(&values[index], on_error);
             }
             let Some(formulas) = set.stages.get(stage) else { break };
             if !self.evaluate_joined(stage, formulas, block, values)? {
@@ -197,18 +197,29 @@ impl<'a> FormulaRun<'a> {
         Ok(())
     }
 
-    /// Deselects the duplicate rows, for which `is_first` is false. `is_first` is null only for rows that have failed.
-    fn remove_duplicates(&mut self, is_first: &Values) {
+    /// Deselects the duplicate rows, for which `is_first` is false. It is null for a failed row, and with
+    /// [`OnError::Fail`] for a duplicate that [never reached the scan](super::duplicates).
+    fn remove_duplicates(&mut self, is_first: &Values, on_error: OnError) {
         let selected = self.selected.get_or_insert_with(|| vec![true; is_first.states.len()]);
+        let keeps_nulls = on_error != OnError::Fail;
         if let Column::Boolean(flags) = &is_first.column {
             for ((selected, state), flag) in selected.iter_mut().zip(&is_first.states).zip(flags) {
-                *selected &= (*state != RowState::Valid) | *flag;
+                *selected &= std::hint::select_unpredictable(*state == RowState::Valid, *flag, keeps_nulls);
             }
             return;
         }
         for (row, (selected, state)) in selected.iter_mut().zip(&is_first.states).enumerate() {
-            *selected &= *state != RowState::Valid || is_first.column.get(row) != Scalar::Boolean(false);
+            *selected &= match state {
+                RowState::Valid => is_first.column.get(row) != Scalar::Boolean(false),
+                _ => keeps_nulls,
+            };
         }
+    }
+
+    /// Returns the selected rows of the last block, if the job has `unique`.
+    pub(super) fn unique_rows(&self) -> Option<Vec<u32>> {
+        let selected = self.set.unique.and(self.selected.as_ref())?;
+        Some((0..).zip(selected).filter_map(|(row, is_selected)| is_selected.then_some(row)).collect())
     }
 
     /// Evaluates the formulas of a stage together. Returns false if they have to be evaluated one by one.

@@ -6,6 +6,7 @@ mod columnar;
 mod compile;
 mod copying;
 mod draws;
+mod duplicates;
 mod edits;
 mod elements;
 mod error_bars;

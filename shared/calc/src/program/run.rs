@@ -7,6 +7,7 @@
 use super::columnar::{ColumnarRows, RowsInColumns, column_bytes};
 use super::copying::CopyingRows;
 use super::draws::StepRun;
+use super::duplicates::DuplicateSearch;
 use super::error_bars::{push_replicated, replicate_keys};
 use super::filter::{Filter, FilterRun};
 use super::formula_run::{BlockRows, FormulaRun};
@@ -32,7 +33,7 @@ use quipu_kernel::memory::RunMemory;
 use quipu_reduce::{JobReducers, KeyColumn, ReducerSet, ranked_rows};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::ERRORS_KEPT_MAX;
-use quipu_spec::block::{Block, Column, Decimals, RowError, RowState, Values};
+use quipu_spec::block::{Block, Column, Decimals, RowError, RowState, Values, keep_rows};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::evaluation::EvalTier;
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar};
@@ -334,6 +335,19 @@ pub(super) trait Rows {
     }
 }
 
+/// Keeps only the rows `kept` of `block` and `values`, which hold the source's rows at `offsets`. Returns the offsets of
+/// those rows.
+pub(super) fn narrow((block, values): (&mut Block, &mut [Values]), offsets: Option<&[u32]>, kept: &[u32]) -> Vec<u32> {
+    for values in values.iter_mut().filter(|values| values.states.len() == block.len) {
+        keep_rows(&mut values.states, kept);
+        values.column.keep(if values.column.len() == block.len { kept } else { &[] });
+    }
+    block.columns.iter_mut().for_each(|column| column.keep(kept));
+    block.nulls.iter_mut().flatten().for_each(|nulls| keep_rows(nulls, kept));
+    block.len = kept.len();
+    kept.iter().map(|row| offsets.map_or(*row, |offsets| offsets[*row as usize])).collect()
+}
+
 struct GeneratedRows<'a> {
     prepared: &'a JobProgram,
     renderer: RowRenderer,
@@ -397,6 +411,7 @@ struct Shard<'a> {
     spec: &'a JobSpec,
     filter: Option<&'a Filter>,
     threshold: Option<Threshold<'a>>,
+    duplicates: Option<DuplicateSearch<'a>>,
     fill: BlockFill,
     formulas: FormulaRun<'a>,
     /// The inputs of the reductions.
@@ -419,6 +434,7 @@ impl<'a> Shard<'a> {
             spec: &prepared.spec,
             filter: prepared.filter.as_ref(),
             threshold: Threshold::for_job(prepared, task.memory),
+            duplicates: DuplicateSearch::for_job(prepared, task.memory),
             fill: BlockFill::new(prepared),
             formulas: FormulaRun::new(
                 formulas,
@@ -507,6 +523,9 @@ impl<'a> Shard<'a> {
             self.formulas.add_earlier_errors(unreadable);
             // Check for interruption before using the values, which are incomplete if evaluation was interrupted.
             self.task.control.check()?;
+            let kept = self.without_duplicates(&block, &values)?.filter(|kept| kept.len() < block.len);
+            let narrowed = kept.map(|kept| narrow((&mut block, &mut values), own.offsets, &kept));
+            own.offsets = narrowed.as_deref().or(own.offsets);
             if let Some(threshold) = &mut threshold {
                 own.offsets = threshold.apply(&mut rows, (&mut block, &mut values), own.offsets)?;
             }
@@ -569,6 +588,19 @@ impl<'a> Shard<'a> {
         let empty = ShardText::new(self.task.memory, 0)?;
         let (bytes, charge) = std::mem::replace(&mut self.out, empty).into_bytes();
         Ok(self.output(bytes.into(), Some(charge), rows_left))
+    }
+
+    /// Returns the rows of a block that are not known to be duplicates, so that only those are decoded and rendered.
+    /// `None` stands for all rows.
+    fn without_duplicates(&mut self, block: &Block, values: &[Values]) -> Result<Option<Vec<u32>>, StepError> {
+        if self.reducers.is_some() || !self.formulas.errors.is_empty() {
+            return Ok(None);
+        }
+        self.duplicates.take_if(|search| !search.is_worthwhile());
+        match &mut self.duplicates {
+            Some(search) => search.candidates(block, values),
+            None => Ok(self.formulas.unique_rows()),
+        }
     }
 
     fn output(self, bytes: Bytes, charge: Option<Charge>, rows_left: u64) -> ProgramOutput {

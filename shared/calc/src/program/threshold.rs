@@ -6,7 +6,7 @@
 
 use super::JobProgram;
 use super::key_encoding::{KeyEncoder, numeric_keys};
-use super::run::Rows;
+use super::run::{Rows, narrow};
 use super::sort_keys::sort_column;
 use crate::error::{RunError, StepError};
 use arrow_array::cast::AsArray;
@@ -16,7 +16,7 @@ use arrow_schema::{ArrowError, DataType};
 use arrow_select::take::take;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
-use quipu_spec::block::{Block, RowState, Values, keep_rows};
+use quipu_spec::block::{Block, RowState, Values};
 use quipu_table::render::OutputColumns;
 
 /// The largest limit for which shards keep a threshold.
@@ -107,14 +107,7 @@ impl<'a> Threshold<'a> {
         if kept.len() == block.len {
             return Ok(offsets);
         }
-        for values in values.iter_mut().filter(|values| values.states.len() == block.len) {
-            keep_rows(&mut values.states, &kept);
-            values.column.keep(if values.column.len() == block.len { &kept } else { &[] });
-        }
-        block.columns.iter_mut().for_each(|column| column.keep(&kept));
-        block.nulls.iter_mut().flatten().for_each(|nulls| keep_rows(nulls, &kept));
-        block.len = kept.len();
-        self.offsets = kept.iter().map(|row| offsets.map_or(*row, |offsets| offsets[*row as usize])).collect();
+        self.offsets = narrow((block, values), offsets, &kept);
         Ok(Some(&self.offsets))
     }
 
@@ -173,7 +166,7 @@ impl<'a> Threshold<'a> {
 }
 
 /// Maps each value to a rank: a float that is non-decreasing in the sort order. Different values may share a rank.
-fn ranks(array: &ArrayRef, descending: bool) -> Vec<f64> {
+pub(super) fn ranks(array: &ArrayRef, descending: bool) -> Vec<f64> {
     use DataType as T;
     let (sign, len, data) = (if descending { -1.0 } else { 1.0 }, array.len(), array.to_data());
     let float = |value: f64| sign * if value < f64::INFINITY { value } else { f64::INFINITY };

@@ -6,6 +6,7 @@
 
 use super::JobProgram;
 use super::compile::refuse;
+use super::duplicates::UniqueColumns;
 use crate::error::CompileError;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use quipu_formula::FormulaType;
@@ -130,6 +131,7 @@ impl WindowPass {
         for ((shape, calls), name) in alike.into_iter().zip(names) {
             pass.scans.push(pass.next_scan(name, shape, calls)?);
         }
+        pass.arguments.unique_columns = UniqueColumns::for_pass(&pass);
         Ok(pass)
     }
 

@@ -1,7 +1,6 @@
 //! Arguments and values that stay in memory as columns, because the process that computes them also reads them.
 
 use super::numbered::NumberedRows;
-use super::unique::{all_false, first_rows, is_unique};
 use super::{WindowError, argument_rows, partition_members};
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::ArrowError;
@@ -16,8 +15,6 @@ use std::sync::Arc;
 /// The arguments of one shard.
 pub struct HeldArguments {
     rows: NumberedRows,
-    /// If duplicates have been removed from `rows`, the value false for each of the shard's rows.
-    pub(super) defaults: Option<Arc<NumberedRows>>,
     /// The rows of each partition, by partition number. A scan's rows are divided when it first needs a partition.
     members: Mutex<BTreeMap<u64, UInt32Array>>,
     _charge: Charge,
@@ -34,24 +31,9 @@ impl HeldArguments {
         budget: &Arc<ByteBudget>,
     ) -> Result<Option<Self>, WindowError> {
         let Ok(mut charge) = budget.charge(output.bytes.len() as u64) else { return Ok(None) };
-        let (mut batches, mut defaults) = (argument_rows(pass, output)?, None);
-        if let [scan] = &pass.scans[..]
-            && is_unique(scan)
-            && let Some(firsts) = first_rows(scan, &batches, budget)?
-        {
-            defaults = all_false(scan, &batches)?.map(Arc::new);
-            batches = vec![firsts];
-        }
-        let Some(rows) = NumberedRows::new(&batches)? else { return Ok(None) };
-        let bytes = rows.memory_bytes()
-            + defaults.as_deref().map_or(0, NumberedRows::memory_bytes)
-            + pass.scans.len() * rows.len() * size_of::<u32>();
-        Ok(charge.resize(bytes as u64).ok().map(|()| Self {
-            rows,
-            defaults,
-            members: Mutex::default(),
-            _charge: charge,
-        }))
+        let Some(rows) = argument_rows(pass, output)? else { return Ok(None) };
+        let bytes = rows.memory_bytes() + pass.scans.len() * rows.len() * size_of::<u32>();
+        Ok(charge.resize(bytes as u64).ok().map(|()| Self { rows, members: Mutex::default(), _charge: charge }))
     }
 
     /// Divides the rows among the partitions of `scan`, unless another thread is busy with them. Threads that call this

@@ -17,7 +17,6 @@ mod scan;
 mod state;
 #[cfg(test)]
 mod tests;
-mod unique;
 
 pub use held::{HeldArguments, HeldValues};
 pub use scan::{ChunkSink, PartitionScan, ScanInput};
@@ -31,7 +30,7 @@ use arrow_schema::{ArrowError, Schema, SortOptions};
 use arrow_select::filter::filter_record_batch;
 use arrow_select::take::take_record_batch;
 use bytes::Bytes;
-use numbered::{NumberedRows, unique_values, window_values};
+use numbered::{NumberedRows, window_values};
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::ProgramOutput;
 use quipu_calc::program::{canonical_floats, numeric_keys};
@@ -146,15 +145,15 @@ fn partition_members(scan: &WindowScan, batch: &RecordBatch) -> Result<Vec<(u64,
     Ok(scan.partitions.clone().zip(members.into_iter().map(UInt32Array::from)).collect())
 }
 
-/// Returns the readable rows in one shard's output of [`WindowPass::arguments`].
-fn argument_rows(pass: &WindowPass, output: &ProgramOutput) -> Result<Vec<RecordBatch>, ArrowError> {
+/// Returns the readable rows in one shard's output of [`WindowPass::arguments`], if there are any.
+fn argument_rows(pass: &WindowPass, output: &ProgramOutput) -> Result<Option<NumberedRows>, ArrowError> {
     let (_, mut batches) = decode_messages(&[Bytes::copy_from_slice(pass.arguments.header()), output.bytes.clone()])?;
     for batch in &mut batches {
         if let Some(is_readable) = batch.column(0).nulls() {
             *batch = filter_record_batch(batch, &BooleanArray::from(is_readable.inner().clone()))?;
         }
     }
-    Ok(batches)
+    NumberedRows::new(&batches)
 }
 
 /// Splits one shard's output of [`WindowPass::arguments`] into one chunk per partition, keyed by the partition number.
@@ -162,7 +161,7 @@ fn argument_rows(pass: &WindowPass, output: &ProgramOutput) -> Result<Vec<Record
 /// # Errors
 /// If `output` was not produced by the argument program of `pass`.
 pub fn partition(pass: &WindowPass, output: &ProgramOutput) -> Result<KeyedChunks, WindowError> {
-    let Some(all) = NumberedRows::new(&argument_rows(pass, output)?)? else { return failure_chunks(output) };
+    let Some(all) = argument_rows(pass, output)? else { return failure_chunks(output) };
     let mut chunks = Vec::new();
     for scan in &pass.scans {
         let batch = all.batch(&scan.columns, None)?;
@@ -236,9 +235,7 @@ pub fn values_within(
     let (_, batches) = decode_messages(&[&[ChunkCodec::new(&scan.types)?.header.into()], chunks].concat())?;
     let decoded = batches.chunks(1).map(NumberedRows::new).collect::<Result<Vec<_>, _>>()?;
     let held = held.iter().flat_map(|values| values.within(value_keys(scan, rows)));
-    let parts = Vec::from_iter(decoded.iter().flatten().chain(held));
-    let values =
-        if unique::is_unique(scan) { unique_values(&parts, rows) } else { window_values(&scan.types, &parts, rows) };
+    let values = window_values(&scan.types, &Vec::from_iter(decoded.iter().flatten().chain(held)), rows);
     Ok(Arc::new(LoadedLookup::from_window_values(scan.lookup.clone(), values).with_failures(Arc::clone(failures))))
 }
 

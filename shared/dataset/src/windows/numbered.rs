@@ -4,7 +4,7 @@ use super::aggregate::values_of;
 use crate::sort::estimated_bytes;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, UInt32Array, new_null_array};
+use arrow_array::{ArrayRef, Int64Array, RecordBatch, UInt32Array, new_null_array};
 use arrow_buffer::ScalarBuffer;
 use arrow_schema::{ArrowError, Schema, SchemaRef};
 use arrow_select::concat::concat;
@@ -92,45 +92,13 @@ impl NumberedRows {
     }
 }
 
-/// Returns the parts that hold some of the input `rows`, each with its own range of them, and then the lowest and the
-/// highest of their row numbers.
-fn parts_within<'a>(
-    parts: &[&'a NumberedRows],
-    rows: &Range<u64>,
-) -> (Vec<(&'a NumberedRows, Range<usize>)>, i64, i64) {
+/// Collects the values that `parts`, which have the schema `types`, hold for the input `rows`.
+pub(super) fn window_values(types: &Schema, parts: &[&NumberedRows], rows: &Range<u64>) -> WindowValues {
     let [start, end] = [rows.start, rows.end].map(|row| 1_i64.saturating_add_unsigned(row));
     let mut parts = Vec::from_iter(parts.iter().map(|part| (*part, part.rows_before(start)..part.rows_before(end))));
     parts.retain(|(_, own)| !own.is_empty());
     let first = parts.iter().map(|(part, own)| part.number(own.start)).min().unwrap_or(1);
     let last = parts.iter().map(|(part, own)| part.number(own.end - 1)).max().unwrap_or(0);
-    (parts, first, last)
-}
-
-/// Like [`window_values`] for the scan of [`unique`](super::unique), which may have two values for a row.
-pub(super) fn unique_values(parts: &[&NumberedRows], rows: &Range<u64>) -> WindowValues {
-    let (parts, first, last) = parts_within(parts, rows);
-    let values: ArrayRef = Arc::new(BooleanArray::from(vec![None, Some(false), Some(true)]));
-    let mut positions = vec![0; (last + 1 - first) as usize];
-    for (part, own) in &parts {
-        match &part.numbers {
-            RowNumbers::Consecutive(_) => positions[(part.number(own.start) - first) as usize..][..own.len()].fill(1),
-            RowNumbers::Listed(numbers) => {
-                numbers[own.clone()].iter().for_each(|number| positions[(number - first) as usize] = 1);
-            }
-        }
-    }
-    for (part, own) in parts {
-        for row in part.columns[0].as_boolean().values().slice(own.start, own.len()).set_indices() {
-            positions[(part.number(own.start + row) - first) as usize] = 2;
-        }
-    }
-    let (calls, is_complete) = (vec![values_of(&values, 0)], !positions.contains(&0));
-    WindowValues { first_row: first.unsigned_abs() - 1, positions, calls, is_complete, is_ordered: false }
-}
-
-/// Collects the values that `parts`, which have the schema `types`, hold for the input `rows`.
-pub(super) fn window_values(types: &Schema, parts: &[&NumberedRows], rows: &Range<u64>) -> WindowValues {
-    let (parts, first, last) = parts_within(parts, rows);
     let nulls = types.fields().iter().skip(1).map(|field| values_of(&new_null_array(field.data_type(), 1), 0));
     let (mut positions, mut calls, mut count) = (vec![0; (last + 1 - first) as usize], Vec::from_iter(nulls), 0_u32);
     let has_nulls = parts.iter().flat_map(|(part, _)| &part.columns).any(|column| column.null_count() > 0);

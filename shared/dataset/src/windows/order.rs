@@ -100,6 +100,10 @@ impl SortedPartition {
         self.bytes
     }
 
+    pub(super) fn input_batches(&self) -> usize {
+        self.batches.len()
+    }
+
     /// Returns the number of batches in sorted order.
     pub(super) fn sorted_batches(&self) -> usize {
         self.order.len().div_ceil(SORTED_BATCH_ROWS)

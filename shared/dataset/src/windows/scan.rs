@@ -127,9 +127,9 @@ impl<'a> PartitionScan<'a> {
             read(&mut |chunk| write(self.stream(chunk)?, self.memory_bytes()))?;
             return Ok(self.take_held());
         }
-        let (mut rows, mut shards) = (UnsortedPartition::default(), Vec::new());
+        let mut rows = UnsortedPartition::default();
         read(&mut |chunk| {
-            shards.push((self.hold(chunk, &mut rows)?, self.defaults(chunk)));
+            self.hold(chunk, &mut rows)?;
             write(Vec::new(), self.memory_bytes() + rows.memory_bytes() as u64)
         })?;
         let rows = rows.sort(self.scan.is_reversed, self.groups.len());
@@ -152,12 +152,8 @@ impl<'a> PartitionScan<'a> {
         if self.scan.is_reversed {
             values.reverse();
         }
-        let mut index = 0;
-        for (has_rows, defaults) in shards {
-            let chunks = if has_rows { self.restore(&rows, &values, index)? } else { Vec::new() };
-            index += usize::from(has_rows);
-            write(self.end_shard(defaults, chunks)?, self.memory_bytes() + held as u64)?;
-        }
+        (0..rows.input_batches())
+            .try_for_each(|index| write(self.restore(&rows, &values, index)?, self.memory_bytes() + held as u64))?;
         Ok(self.take_held())
     }
 
@@ -202,30 +198,6 @@ impl<'a> PartitionScan<'a> {
         Ok(())
     }
 
-    /// Returns the default values of a shard whose duplicates have been removed. They belong to the first partition.
-    fn defaults(&self, input: ScanInput<'_>) -> Option<Arc<NumberedRows>> {
-        let ScanInput::Held(arguments, partition) = input else { return None };
-        arguments.defaults.clone().filter(|_| partition.is_none_or(|own| own == self.scan.partitions.start))
-    }
-
-    /// Emits a shard's `defaults`, and returns all of its `chunks` in the key order that a run requires.
-    fn end_shard(
-        &mut self,
-        defaults: Option<Arc<NumberedRows>>,
-        mut chunks: KeyedChunks,
-    ) -> Result<KeyedChunks, WindowError> {
-        if let Some(defaults) = defaults {
-            for (key, values) in self.spans(&defaults.batch(&[0, 1], None)?) {
-                self.emit(key, values, &mut chunks)?;
-            }
-        }
-        // Even without `defaults`, the chunks may include those of earlier shards that no longer fit in memory.
-        if !self.scan.is_reversed {
-            chunks.sort_by_key(|(key, _)| *key);
-        }
-        Ok(chunks)
-    }
-
     /// Processes this partition's chunk from the next shard, in the scan's direction, and returns the result chunks for
     /// its rows.
     ///
@@ -252,15 +224,15 @@ impl<'a> PartitionScan<'a> {
             let values = RecordBatch::try_new(Arc::clone(&self.scan.types), columns)?;
             self.emit(key, values, &mut chunks)?;
         }
-        self.end_shard(self.defaults(chunk), chunks)
+        Ok(chunks)
     }
 
-    /// Adds a shard's rows to `rows`, and returns whether it has any.
-    fn hold(&mut self, chunk: ScanInput<'_>, rows: &mut UnsortedPartition) -> Result<bool, WindowError> {
-        let Some(batch) = self.decode(chunk)? else { return Ok(false) };
-        let keys = key_rows(self.scan, &batch, &self.scan.order)?;
-        rows.push(&batch, self.scan.keys.start, keys, self.groups.numbers(self.scan, &batch)?)?;
-        Ok(true)
+    fn hold(&mut self, chunk: ScanInput<'_>, rows: &mut UnsortedPartition) -> Result<(), WindowError> {
+        if let Some(batch) = self.decode(chunk)? {
+            let keys = key_rows(self.scan, &batch, &self.scan.order)?;
+            rows.push(&batch, self.scan.keys.start, keys, self.groups.numbers(self.scan, &batch)?)?;
+        }
+        Ok(())
     }
 
     /// Computes the window function results for the `step`-th sorted batch, counted in the scan's direction.

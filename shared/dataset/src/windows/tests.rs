@@ -168,20 +168,33 @@ fn results(spec: &JobSpec, rows: u64, route: Route) -> Vec<i64> {
 #[test]
 fn unique_keeps_the_first_row_on_every_route() {
     let text = r#"if(i % 5 == 0, null, if(i % 5 == 1, "", "é" + str(i % 5)))"#;
-    // With a width of 1, all keys are distinct. Four rows fail.
-    for (width, is_ordered) in [(1, false), (900, false), (900, true), (20_000, true)] {
+    // With a width of 1, all keys are distinct. With `Skip`, four rows fail.
+    let cases = [(1, false), (900, false), (900, true), (20_000, true)];
+    for ((width, is_ordered), on_error) in
+        cases.into_iter().flat_map(|case| [(case, OnError::Skip), (case, OnError::Fail)])
+    {
+        let shift = i64::from(on_error == OnError::Fail);
         let mut spec = sweep("i", 36_000, is_ordered.then_some("i % 11"));
         (spec.unique, spec.on_error) =
-            (Some(vec![text.into(), format!("i - i % {width} + 0 % (i % 9000)")]), OnError::Skip);
-        let mut expected = Vec::from_iter((0..36_000).filter(|i| i % 9_000 > 0));
+            (Some(vec![text.into(), format!("i - i % {width} + 0 % (i % 9000 + {shift})")]), on_error);
+        let mut expected = Vec::from_iter((0..36_000).filter(|i| i % 9_000 + shift > 0));
         expected.sort_by_key(|i| if is_ordered { -(i % 11) } else { 0 });
         let mut seen = std::collections::HashSet::new();
         expected.retain(|i| seen.insert((i % 5, i / width)) && *i >= BLOCK_ROWS as i64);
         expected.sort_unstable();
         for route in [Route::Encoded, Route::Partitions(u64::MAX), Route::Partitions(20_000), Route::Whole] {
-            assert!(results(&spec, 36_000, route) == expected, "{width}, {is_ordered}, {route:?}");
+            assert!(results(&spec, 36_000, route) == expected, "{width}, {is_ordered}, {on_error:?}, {route:?}");
         }
     }
+}
+
+#[test]
+fn arguments_of_unique_omit_the_duplicates_within_a_shard() {
+    let spec = JobSpec { unique: Some(vec!["i % 7".into()]), on_error: OnError::Fail, ..sweep("i", 9_000, None) };
+    let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
+    let (pass, memory) = (&program.window_passes()[0], RunMemory::new(ByteBudget::new("memory", 1 << 30)));
+    let output = pass.arguments.run_with(0..9_000, &ProgramInput::Generated, &[], &Arc::default(), &memory).unwrap();
+    assert_eq!(super::argument_rows(pass, &output).unwrap().unwrap().len(), 7);
 }
 
 #[test]

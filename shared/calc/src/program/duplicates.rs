@@ -1,0 +1,136 @@
+//! Drops the duplicates within a shard from the arguments of `unique`, while their keys are still dictionary-encoded.
+//!
+//! A row is dropped only if another row of the shard has the same key and precedes it in the order. The scan decides among
+//! the remaining rows. A dropped row gets no window value, like a failed one, so this needs `OnError::Fail`.
+
+use super::JobProgram;
+use super::threshold::ranks;
+use super::windows::{WindowFunction, WindowPass};
+use crate::error::StepError;
+use arrow_schema::DataType;
+use quipu_kernel::budget::Charge;
+use quipu_kernel::memory::RunMemory;
+use quipu_reduce::{KeyColumn, KeyNumbers};
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::job::{JobKind, OnError};
+use quipu_table::render::{OutputCell, OutputColumns};
+
+/// After this many rows, a shard stops searching if it has kept more than three quarters of them.
+const TRIAL_ROWS: usize = 8 * BLOCK_ROWS as usize;
+/// A shard stops searching once its keys take this much memory. The limit is fixed, so that all attempts agree.
+const KEY_BYTES_MAX: u64 = 8 << 20;
+
+/// The columns that `unique` compares, by their indexes in the output of its arguments.
+#[derive(Debug)]
+pub(super) struct UniqueColumns {
+    keys: Vec<usize>,
+    /// The first key of the order, and whether it descends. `None` stands for the input order.
+    order: Option<(usize, bool)>,
+}
+
+impl UniqueColumns {
+    /// Returns `None` unless the shards of `pass` may drop duplicates.
+    pub(super) fn for_pass(pass: &WindowPass) -> Option<Self> {
+        let ([scan], job) = (&pass.scans[..], &pass.arguments) else { return None };
+        let (keys, order) = (scan.columns[scan.keys.clone()].to_vec(), scan.order.first());
+        // A block holds the copied columns of a text table, but not those of a columnar one.
+        let is_columnar = matches!(&job.spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
+        let is_copied = |column: &usize| matches!(job.layout.cells()[*column], OutputCell::Input(_));
+        let applies = job.spec.on_error == OnError::Fail
+            && scan.calls.iter().all(|call| call.function == WindowFunction::Unique)
+            && !keys.is_empty()
+            && !(is_columnar && scan.columns[1..].iter().any(is_copied))
+            && order.is_none_or(|(index, _)| !scan.decimal_texts.contains(index));
+        applies.then(|| Self { keys, order: order.map(|(index, descending)| (scan.columns[*index], *descending)) })
+    }
+}
+
+/// The search for duplicates in one shard.
+pub(super) struct DuplicateSearch<'a> {
+    columns: &'a UniqueColumns,
+    cells: &'a [OutputCell],
+    output: &'a OutputColumns,
+    keys: KeyNumbers,
+    /// For each key, the lowest [rank](ranks) of its rows so far.
+    lowest: Vec<f64>,
+    rows_seen: usize,
+    rows_kept: usize,
+    charge: Charge,
+    memory: &'a RunMemory,
+}
+
+impl<'a> DuplicateSearch<'a> {
+    pub(super) fn for_job(job: &'a JobProgram, memory: &'a RunMemory) -> Option<Self> {
+        Some(Self {
+            columns: job.unique_columns.as_ref()?,
+            cells: job.layout.cells(),
+            output: job.output.as_ref()?,
+            keys: KeyNumbers::default(),
+            lowest: Vec::new(),
+            rows_seen: 0,
+            rows_kept: 0,
+            charge: memory.charge(0).ok()?,
+            memory,
+        })
+    }
+
+    pub(super) fn is_worthwhile(&self) -> bool {
+        self.charge.bytes() < KEY_BYTES_MAX && (self.rows_seen < TRIAL_ROWS || self.rows_kept <= self.rows_seen / 4 * 3)
+    }
+
+    /// Returns the rows of a block that may be the first of their key, or `None` for all rows.
+    pub(super) fn candidates(&mut self, block: &Block, values: &[Values]) -> Result<Option<Vec<u32>>, StepError> {
+        // Keep all rows if a value does not fit its output column, so that writing the block still fails the job.
+        if block.len == 0 || !self.output.accepts(values) {
+            return Ok(None);
+        }
+        let columns: Option<Vec<_>> = self.columns.keys.iter().map(|key| self.key(*key, block, values)).collect();
+        let Some((columns, ranks)) = columns.zip(self.ranks(block, values)) else { return Ok(None) };
+        let keys = Vec::from_iter(columns.iter().map(|(column, nulls)| KeyColumn { column, nulls: nulls.as_deref() }));
+        let numbers = self.keys.numbers(&keys, self.output.states(values));
+        self.lowest.resize(self.keys.count(), f64::INFINITY);
+        for (number, rank) in numbers.iter().zip(&ranks) {
+            if let Some(lowest) = self.lowest.get_mut(*number as usize) {
+                *lowest = lowest.min(*rank);
+            }
+        }
+        let is_lowest = |row: &u32| self.lowest.get(numbers[*row as usize] as usize) == Some(&ranks[*row as usize]);
+        let kept = Vec::from_iter((0..block.len as u32).filter(is_lowest));
+        self.rows_seen += block.len;
+        self.rows_kept += kept.len();
+        self.memory.resize(&mut self.charge, (self.keys.memory_bytes() + size_of_val(&*self.lowest)) as u64)?;
+        Ok(Some(kept))
+    }
+
+    fn ranks(&self, block: &Block, values: &[Values]) -> Option<Vec<f64>> {
+        Some(match self.columns.order {
+            Some((column, descending)) => ranks(&self.output.column(column, block, values).ok()?, descending),
+            None => (0..block.len as u32).map(|row| self.rows_seen as f64 + f64::from(row)).collect(),
+        })
+    }
+
+    /// Returns the output column `index` with its null flags. Returns `None` if its values have yet to be converted to the
+    /// output's type, because keys of different types cannot be compared.
+    fn key<'b>(&self, index: usize, block: &'b Block, values: &'b [Values]) -> Option<(&'b Column, Option<Vec<bool>>)> {
+        let (column, nulls) = if let OutputCell::Computed(formula) = self.cells[index] {
+            let Values { column, states, .. } = &values[formula];
+            let nulls = Vec::from_iter(states.iter().map(|state| *state != RowState::Valid));
+            (column, Some(nulls).filter(|nulls| nulls.contains(&true)))
+        } else {
+            let input = self.output.input_of(index)?;
+            (block.columns.get(input)?, block.nulls.get(input).cloned().flatten())
+        };
+        let has_type = matches!(
+            (column, self.output.schema().field(index).data_type()),
+            (Column::Boolean(_), DataType::Boolean)
+                | (Column::Int(_), DataType::Int64)
+                | (Column::Float(_), DataType::Float64)
+                | (Column::Decimal(_), DataType::Decimal128(..))
+                | (Column::Date(_), DataType::Date32)
+                | (Column::Timestamp(_), DataType::Timestamp(..))
+                | (Column::String(_), DataType::Utf8)
+        );
+        (has_type && column.len() == block.len).then_some((column, nulls))
+    }
+}

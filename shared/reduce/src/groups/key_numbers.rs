@@ -1,0 +1,26 @@
+//! Numbers distinct keys without aggregating their rows.
+
+use super::table::KeyTable;
+use crate::key_column::KeyColumn;
+use quipu_spec::block::RowState;
+
+/// Gives each distinct key a number below [`Self::count`]. Each key column must keep its type from block to block.
+#[derive(Debug, Default)]
+pub struct KeyNumbers(KeyTable);
+
+impl KeyNumbers {
+    /// Returns the number of each row's key, or `u32::MAX` for a [`RowState::Hole`].
+    pub fn numbers(&mut self, keys: &[KeyColumn<'_>], states: &[RowState]) -> Vec<u32> {
+        self.0.groups_of(keys, states)
+    }
+
+    /// Returns the number of distinct keys so far.
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns the memory that the keys and their index take.
+    pub fn memory_bytes(&self) -> usize {
+        self.0.memory_bytes()
+    }
+}
