@@ -46,6 +46,7 @@ COLUMNS = ["{qty} > 3", 'if({qty} > 5, "many", "few")', MIXED_COLUMN, '{g} + "!"
 TABLE_COLUMNS = ["{day} + {qty}", "{amount} * 2", "if({paid}, {amount}, -{amount})", "{at}", "is_null({weight})"]
 TABLE_COLUMNS += [
     "eomonth({day}, {qty})", "from_unix_time(unix_time({at}) + 1)", "ceiling({amount}, 0.25) - rounddown({amount}, 1)",
+    'date_format({day}, "week %V of %G")',
 ]  # fmt: skip
 AGGREGATES = [
     "sum({qty})", "mean({price})", "count({price})", "max({g})", "median({price})", "distinct({qty})", "first({g})",
@@ -53,6 +54,7 @@ AGGREGATES = [
 ]  # fmt: skip
 TAIL_AGGREGATES = ["shortfall({price}, 0.8)", "interval({price}, 0.5, low)"]
 TABLE_AGGREGATES = ["sum({amount})", "min({day})", "max({at})", "any({paid})", "distinct({code})", "last({code})"]
+TABLE_AGGREGATES += ["min({code})"]
 CONDITIONS = ["{qty} > 3", '{g} != "a"', "{price} < 60 && {paid}", '{day} >= "2024-06-01"', "{id} % 3 != 1"]
 CONDITIONS += ["{qty} not between 2 and 4", "{g} in ('a', 'b') or {price} is null", "1 < {qty} <= 6"]
 CONDITIONS += ['=OR({g}="A",{qty}<3)']

@@ -33,7 +33,7 @@ TYPES = {
     "weight": pa.float64(),
 }
 ODD_HEADERS = {"price": "Unit Price", "qty": "qty (pcs)", "note": 'the "note"', "weight": "größe", "code": "2024"}
-KEYS = ["a", "b", "A", "c d", "x,y", 'q"r', "é", "=1+1"]
+KEYS = ["a", "b", "A", "c d", "x,y", 'q"r', "é", "=1+1", "a key of more than 16 bytes"]
 # The first is no number, so that the column is text in every format.
 CODES = ["007", "1.10", "1.1", "01.01.01", "10:00:00+02:00", "1e3", "true"]
 DECLARED = {"qty": "int", "price": "float", "amount": "decimal(2)", "day": "date", "paid": "boolean"}
