@@ -8,6 +8,7 @@
     python3 benches/tpch trips       eleven jobs on 6 million trips in monthly files, with nulls and timestamps
     python3 benches/tpch files       one job on those trips in 1, 12 and 1,000 files
     python3 benches/tpch variations  fourteen jobs on 4 million orders, with other writers, codecs and keys
+    python3 benches/tpch texts       six jobs on those orders whose keys, aggregates or output are text
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
 time includes its start; the peers run in this process. Each time is the best of several turns.
@@ -28,6 +29,7 @@ from pathlib import Path
 
 import jobs
 import pyarrow.parquet as pq
+import texts
 import trips
 import variations
 from floor import floor_seconds
@@ -39,7 +41,7 @@ TOLERANCE = 1e-9
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("suite", choices=["tpch", "filters", "h2o", "floats", "trips", "files", "variations"])
+    parser.add_argument("suite", choices=["tpch", "filters", "h2o", "floats", "trips", "files", "variations", "texts"])
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
     parser.add_argument(
@@ -84,9 +86,9 @@ def suite() -> list[jobs.Job]:
     elif args.suite == "files":
         months = trip_tables() / "months"
         every = trips.files(generated("layouts", lambda data: trips.write_files(data, months)), months, polars)
-    elif args.suite == "variations":
+    elif args.suite in {"variations", "texts"}:
         data = generated("orders", lambda data: variations.write_orders(data, args.scale, polars))
-        every = variations.variations(data, polars)
+        every = (texts.texts if args.suite == "texts" else variations.variations)(data, polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():
