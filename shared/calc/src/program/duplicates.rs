@@ -1,25 +1,34 @@
-//! Drops the duplicates within a shard from the arguments of `unique`, while their keys are still dictionary-encoded.
+//! Drops the duplicates within a shard from the arguments of `unique`, before the arguments are rendered.
 //!
 //! A row is dropped only if another row of the shard has the same key and precedes it in the order. The scan decides among
 //! the remaining rows. A dropped row gets no window value, like a failed one, so this needs `OnError::Fail`.
+//!
+//! Verification compares the output of workers, so the choice of rows depends only on their values, and not on how a tier
+//! represents them.
 
 use super::JobProgram;
 use super::threshold::ranks;
 use super::windows::{WindowFunction, WindowPass};
 use crate::error::StepError;
+use arrow_array::Array;
+use arrow_array::cast::AsArray;
+use arrow_array::types::{Date32Type, Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_schema::DataType;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_reduce::{KeyColumn, KeyNumbers};
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
+use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{JobKind, OnError};
 use quipu_table::render::{OutputCell, OutputColumns};
+use std::borrow::Cow;
 
-/// After this many rows, a shard stops searching if it has kept more than three quarters of them.
+/// From this many rows on, a shard stops searching as soon as it has kept more than three quarters of its rows.
 const TRIAL_ROWS: usize = 8 * BLOCK_ROWS as usize;
-/// A shard stops searching once its keys take this much memory. The limit is fixed, so that all attempts agree.
-const KEY_BYTES_MAX: u64 = 8 << 20;
+/// A shard also stops searching at this number or this total size of distinct keys.
+const KEYS_MAX: usize = 100_000;
+const KEY_BYTES_MAX: usize = 4 << 20;
 
 /// The columns that `unique` compares, by their indexes in the output of its arguments.
 #[derive(Debug)]
@@ -54,6 +63,7 @@ pub(super) struct DuplicateSearch<'a> {
     keys: KeyNumbers,
     /// For each key, the lowest [rank](ranks) of its rows so far.
     lowest: Vec<f64>,
+    blocks_seen: u64,
     rows_seen: usize,
     rows_kept: usize,
     charge: Charge,
@@ -68,6 +78,7 @@ impl<'a> DuplicateSearch<'a> {
             output: job.output.as_ref()?,
             keys: KeyNumbers::default(),
             lowest: Vec::new(),
+            blocks_seen: 0,
             rows_seen: 0,
             rows_kept: 0,
             charge: memory.charge(0).ok()?,
@@ -76,7 +87,9 @@ impl<'a> DuplicateSearch<'a> {
     }
 
     pub(super) fn is_worthwhile(&self) -> bool {
-        self.charge.bytes() < KEY_BYTES_MAX && (self.rows_seen < TRIAL_ROWS || self.rows_kept <= self.rows_seen / 4 * 3)
+        self.keys.count() < KEYS_MAX
+            && self.keys.key_bytes() < KEY_BYTES_MAX
+            && (self.rows_seen < TRIAL_ROWS || self.rows_kept <= self.rows_seen / 4 * 3)
     }
 
     /// Returns the rows of a block that may be the first of their key, or `None` for all rows.
@@ -97,7 +110,8 @@ impl<'a> DuplicateSearch<'a> {
         }
         let is_lowest = |row: &u32| self.lowest.get(numbers[*row as usize] as usize) == Some(&ranks[*row as usize]);
         let kept = Vec::from_iter((0..block.len as u32).filter(is_lowest));
-        self.rows_seen += block.len;
+        self.blocks_seen += 1;
+        self.rows_seen += numbers.iter().filter(|number| **number != u32::MAX).count();
         self.rows_kept += kept.len();
         self.memory.resize(&mut self.charge, (self.keys.memory_bytes() + size_of_val(&*self.lowest)) as u64)?;
         Ok(Some(kept))
@@ -106,13 +120,17 @@ impl<'a> DuplicateSearch<'a> {
     fn ranks(&self, block: &Block, values: &[Values]) -> Option<Vec<f64>> {
         Some(match self.columns.order {
             Some((column, descending)) => ranks(&self.output.column(column, block, values).ok()?, descending),
-            None => (0..block.len as u32).map(|row| self.rows_seen as f64 + f64::from(row)).collect(),
+            None => (0..block.len as u32).map(|row| (self.blocks_seen * BLOCK_ROWS) as f64 + f64::from(row)).collect(),
         })
     }
 
-    /// Returns the output column `index` with its null flags. Returns `None` if its values have yet to be converted to the
-    /// output's type, because keys of different types cannot be compared.
-    fn key<'b>(&self, index: usize, block: &'b Block, values: &'b [Values]) -> Option<(&'b Column, Option<Vec<bool>>)> {
+    /// Returns the output column `index`, in the type of the output, with its null flags.
+    fn key<'b>(
+        &self,
+        index: usize,
+        block: &'b Block,
+        values: &'b [Values],
+    ) -> Option<(Cow<'b, Column>, Option<Vec<bool>>)> {
         let (column, nulls) = if let OutputCell::Computed(formula) = self.cells[index] {
             let Values { column, states, .. } = &values[formula];
             let nulls = Vec::from_iter(states.iter().map(|state| *state != RowState::Valid));
@@ -131,6 +149,32 @@ impl<'a> DuplicateSearch<'a> {
                 | (Column::Timestamp(_), DataType::Timestamp(..))
                 | (Column::String(_), DataType::Utf8)
         );
-        (has_type && column.len() == block.len).then_some((column, nulls))
+        if has_type && column.len() == block.len {
+            return Some((Cow::Borrowed(column), nulls));
+        }
+        let array = self.output.column(index, block, values).ok()?;
+        Some((Cow::Owned(to_column(&array)?), Some((0..array.len()).map(|row| array.is_null(row)).collect())))
     }
+}
+
+/// Converts the array of a computed column. The values of its nulls are arbitrary.
+fn to_column(array: &dyn Array) -> Option<Column> {
+    Some(match array.data_type() {
+        DataType::Boolean => Column::Boolean(array.as_boolean().values().iter().collect()),
+        DataType::Int64 => Column::Int(array.as_primitive::<Int64Type>().values().to_vec()),
+        DataType::Float64 => Column::Float(array.as_primitive::<Float64Type>().values().to_vec()),
+        DataType::Decimal128(_, scale) => {
+            let decimal = |units: Option<i128>| Decimal::new(units.unwrap_or(0), scale.cast_unsigned());
+            let values = array.as_primitive::<Decimal128Type>().iter().map(decimal).collect::<Option<_>>()?;
+            Column::Decimal(Decimals::Any(values))
+        }
+        DataType::Date32 => {
+            Column::Date(array.as_primitive::<Date32Type>().values().iter().copied().map(i64::from).collect())
+        }
+        DataType::Timestamp(..) => {
+            Column::Timestamp(array.as_primitive_opt::<TimestampMicrosecondType>()?.values().to_vec())
+        }
+        DataType::Utf8 => Column::String(array.as_string::<i32>().iter().map(Option::unwrap_or_default).collect()),
+        _ => return None,
+    })
 }

@@ -197,8 +197,8 @@ impl<'a> FormulaRun<'a> {
         Ok(())
     }
 
-    /// Deselects the duplicate rows, for which `is_first` is false. It is null for a failed row, and with
-    /// [`OnError::Fail`] for a duplicate that [never reached the scan](super::duplicates).
+    /// Deselects the duplicate rows, for which `is_first` is false. With [`OnError::Fail`], a null also means a
+    /// duplicate, which [never reached the scan](super::duplicates). Otherwise it means a failed row, which stays.
     fn remove_duplicates(&mut self, is_first: &Values, on_error: OnError) {
         let selected = self.selected.get_or_insert_with(|| vec![true; is_first.states.len()]);
         let keeps_nulls = on_error != OnError::Fail;

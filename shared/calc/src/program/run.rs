@@ -336,7 +336,7 @@ pub(super) trait Rows {
 }
 
 /// Keeps only the rows `kept` of `block` and `values`, which hold the source's rows at `offsets`. Returns the offsets of
-/// those rows.
+/// the kept rows.
 pub(super) fn narrow((block, values): (&mut Block, &mut [Values]), offsets: Option<&[u32]>, kept: &[u32]) -> Vec<u32> {
     for values in values.iter_mut().filter(|values| values.states.len() == block.len) {
         keep_rows(&mut values.states, kept);

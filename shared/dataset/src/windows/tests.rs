@@ -189,12 +189,31 @@ fn unique_keeps_the_first_row_on_every_route() {
 }
 
 #[test]
-fn arguments_of_unique_omit_the_duplicates_within_a_shard() {
-    let spec = JobSpec { unique: Some(vec!["i % 7".into()]), on_error: OnError::Fail, ..sweep("i", 9_000, None) };
-    let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
-    let (pass, memory) = (&program.window_passes()[0], RunMemory::new(ByteBudget::new("memory", 1 << 30)));
-    let output = pass.arguments.run_with(0..9_000, &ProgramInput::Generated, &[], &Arc::default(), &memory).unwrap();
-    assert_eq!(super::argument_rows(pass, &output).unwrap().unwrap().len(), 7);
+fn every_tier_omits_the_same_duplicates_from_the_arguments_of_unique() {
+    let keys = [
+        "i % 2",
+        "i % 2 == 0",
+        "str(i % 2)",
+        "i % 2 * 0.5",
+        "if(i % 2 == 0, 1, 2.5)",
+        r#"dec("0.25") * (i % 2)"#,
+        r#"date("2024-01-01") + i % 2"#,
+        "from_unix_time(i % 2)",
+    ];
+    for key in keys {
+        // The second block has only nulls.
+        let unique = Some(vec![format!("if(i > 4000 && i < 8500, null, {key})")]);
+        let spec = JobSpec { unique, on_error: OnError::Fail, ..sweep("i", 9_000, None) };
+        let [typed, tree] = [TierChoice::Auto, TierChoice::Evalexpr].map(|tier| {
+            let program = JobProgram::compile(&spec, &FormulaLimits::default(), tier).unwrap();
+            let (pass, memory) = (&program.window_passes()[0], RunMemory::new(ByteBudget::new("memory", 1 << 30)));
+            let output =
+                pass.arguments.run_with(0..9_000, &ProgramInput::Generated, &[], &Arc::default(), &memory).unwrap();
+            assert_eq!(super::argument_rows(pass, &output).unwrap().unwrap().len(), 3, "{key}");
+            output.bytes
+        });
+        assert_eq!(typed, tree, "{key}");
+    }
 }
 
 #[test]

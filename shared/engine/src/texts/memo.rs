@@ -59,7 +59,7 @@ impl Memo {
             if self.fill(keys, skipped, compute, &mut target).is_some() {
                 return Vec::new();
             }
-            // A memo that has mostly hit starts again, because the keys of a sorted column keep changing.
+            // A memo that has served many rows starts again, because the keys of a sorted column keep changing.
             *self = Self { is_disabled: self.lookups < 4 * ENTRIES_MAX, ..Self::default() };
         }
         super::call(function, arguments, skipped, limits, target)

@@ -19,6 +19,11 @@ impl KeyNumbers {
         self.0.len()
     }
 
+    /// Returns the total size of the encoded keys.
+    pub fn key_bytes(&self) -> usize {
+        self.0.key_bytes()
+    }
+
     /// Returns the memory that the keys and their index take.
     pub fn memory_bytes(&self) -> usize {
         self.0.memory_bytes()

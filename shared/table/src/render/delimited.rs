@@ -235,8 +235,8 @@ fn continues_number(before: u8, byte: u8) -> bool {
     (byte.wrapping_sub(b'0') < 10) | (byte == b'.') | (is_inner & (before != b'-')) | (is_sign & is_exponent(before))
 }
 
-/// A quick prefilter for spreadsheet formulas: returns false only if no cell is a formula. That is the case if only
-/// negative numbers begin with a sign such as `=` or `-`. The loop has no branches, so that it is vectorised.
+/// A quick prefilter for spreadsheet formulas: returns false only if no cell is a formula. That is the case if every
+/// cell that begins with a sign is a negative number. The loop has no branches, so that it is vectorised.
 #[multiversion::multiversion(targets("x86_64+avx2"))]
 fn may_have_formula(records: &[u8], delimiter: u8) -> bool {
     let Some((&first, rest)) = records.split_first() else { return false };
