@@ -22,6 +22,19 @@ pub fn right(text: &str, count: usize) -> &str {
 /// Returns an empty string if there are too few parts, and `None` if `number` is 0.
 pub fn part<'t>(text: &'t str, separator: &str, number: i64) -> Option<&'t str> {
     let steps = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX).checked_sub(1)?;
+    if let [byte] = *separator.as_bytes() {
+        let mut found = memchr::memchr_iter(byte, text.as_bytes());
+        let mut next = || if number > 0 { found.next() } else { found.next_back() };
+        let mut near = None;
+        for _ in 0..steps {
+            near = next();
+            if near.is_none() {
+                return Some("");
+            }
+        }
+        let (before, after) = if number > 0 { (near, next()) } else { (next(), near) };
+        return Some(&text[before.map_or(0, |at| at + 1)..after.unwrap_or(text.len())]);
+    }
     let mut characters = separator.chars();
     // Pass a one-character separator as a `char`, which avoids the set-up cost of a substring search.
     let found = match (characters.next(), characters.next()) {
@@ -148,6 +161,15 @@ fn matches_tokens(text: &str, pattern: &[LikeToken]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn parts_match_split(text in "[/a-cé]{0,70}", separator in "[/é]{1,2}", steps in 0..12_usize) {
+            let number = steps as i64 + 1;
+            assert_eq!(part(&text, &separator, number), text.split(&separator).nth(steps).or(Some("")));
+            assert_eq!(part(&text, &separator, -number), text.rsplit(&separator).nth(steps).or(Some("")));
+        }
+    }
 
     /// The definition of `LIKE`, by recursion.
     fn is_like(text: &[char], pattern: &[LikeToken]) -> bool {

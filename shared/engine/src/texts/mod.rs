@@ -10,7 +10,7 @@ pub(super) use memo::Memo;
 
 use super::lanes::{DecimalLanes, Lanes};
 use quipu_formula::ValueRef;
-use quipu_ir::{BodyCall, ExpensiveFunction, RegisterType, TextTest};
+use quipu_ir::{BodyCall, Comparison, ExpensiveFunction, RegisterType, TextTest};
 use quipu_kernel::control::RunControl;
 use quipu_spec::block::{TextList, Texts};
 use quipu_spec::decimal::Decimal;
@@ -323,11 +323,59 @@ pub(super) fn select(
 /// Evaluates a text predicate for the first `len` rows.
 pub(super) fn answer(test: &TextTest, texts: &Texts, len: usize, answers: &mut Vec<u64>) {
     answers.clear();
+    match test {
+        TextTest::Compare(comparison @ (Comparison::Equal | Comparison::NotEqual), other) => {
+            let wanted = *comparison == Comparison::Equal;
+            answer_with(texts, len, answers, |text| are_equal(text, other) == wanted);
+        }
+        TextTest::IsOneOf(all) => {
+            answer_with(texts, len, answers, |text| all.iter().any(|other| are_equal(text, other)));
+        }
+        _ => answer_with(texts, len, answers, |text| test.holds(text)),
+    }
+}
+
+fn answer_with(texts: &Texts, len: usize, answers: &mut Vec<u64>, holds: impl Fn(&str) -> bool) {
     match texts {
         Texts::Coded { dictionary, codes } if dictionary.len() < len => {
-            let entry_answers: Vec<u64> = dictionary.iter().map(|text| test.holds(text).into()).collect();
+            let entry_answers: Vec<u64> = dictionary.iter().map(|text| holds(text).into()).collect();
             answers.extend(codes[..len].iter().map(|code| entry_answers[*code as usize]));
         }
-        _ => answers.extend(texts.iter().take(len).map(|text| u64::from(test.holds(text)))),
+        _ => answers.extend(texts.iter().take(len).map(|text| u64::from(holds(text)))),
+    }
+}
+
+/// Returns `a == b`. Most unequal strings of one length differ at an end, which saves the call to `memcmp`.
+#[inline(always)]
+fn are_equal(a: &str, b: &str) -> bool {
+    let (a, b) = (a.as_bytes(), b.as_bytes());
+    match a.len() {
+        len if len != b.len() => false,
+        0 => true,
+        len @ 1..4 => (a[0] == b[0]) & (a[len / 2] == b[len / 2]) & (a[len - 1] == b[len - 1]),
+        len => a.first_chunk::<4>() == b.first_chunk() && a.last_chunk::<4>() == b.last_chunk() && (len <= 8 || a == b),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Arc, Comparison, TextList, TextTest, Texts, answer};
+
+    #[test]
+    fn equality_sees_a_difference_at_any_position() {
+        let text = |n: usize| ["a".repeat(n % 7), "a".repeat(n / 7 % 7)].join(["", "b", "é"][n / 49]);
+        let list: TextList = (0..147).map(text).collect();
+        let coded =
+            |rows| Texts::Coded { dictionary: Arc::new(list.clone()), codes: (0..rows).map(|n| n * 5 % 147).collect() };
+        let mut answers = Vec::new();
+        for texts in [Texts::Plain(list.clone()), coded(100), coded(200)] {
+            for literal in list.iter() {
+                let tests = [Comparison::Equal, Comparison::NotEqual].map(|own| TextTest::Compare(own, literal.into()));
+                for test in tests.into_iter().chain([TextTest::IsOneOf(vec!["ab".into(), literal.into()])]) {
+                    answer(&test, &texts, texts.len(), &mut answers);
+                    assert_eq!(answers, Vec::from_iter(texts.iter().map(|text| u64::from(test.holds(text)))));
+                }
+            }
+        }
     }
 }

@@ -31,7 +31,7 @@ impl TextList {
     }
 
     /// Returns the string at an index.
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, index: usize) -> &str {
         let (start, end) = self.spans[index];
         &self.buffer[start..end]
@@ -216,7 +216,10 @@ impl Texts {
     fn merge(&mut self, other: &Self) {
         let (mut list, mut codes) = (TextList::default(), Vec::new());
         match self {
-            Self::Coded { dictionary, codes: own } if Arc::strong_count(dictionary) == 1 => {
+            // A shared dictionary is cloned if it is small, so that the codes stay in place.
+            Self::Coded { dictionary, codes: own }
+                if Arc::strong_count(dictionary) == 1 || dictionary.memory_bytes() < size_of_val(&**own) =>
+            {
                 (list, codes) = (std::mem::take(Arc::make_mut(dictionary)), std::mem::take(own));
             }
             _ => self.copy_into(&mut list, &mut codes),
@@ -261,12 +264,13 @@ impl Texts {
 impl Index<usize> for Texts {
     type Output = str;
 
-    #[inline]
+    #[inline(always)]
     fn index(&self, row: usize) -> &str {
-        match self {
-            Self::Plain(list) => list.get(row),
-            Self::Coded { dictionary, codes } => dictionary.get(codes[row] as usize),
-        }
+        let (list, index) = match self {
+            Self::Plain(list) => (list, row),
+            Self::Coded { dictionary, codes } => (&**dictionary, codes[row] as usize),
+        };
+        list.get(index)
     }
 }
 
@@ -292,8 +296,13 @@ mod tests {
 
     #[test]
     fn appending_string_columns_keeps_all_rows_in_any_encoding() {
-        let encodings =
-            [Texts::default(), ["é", ""].iter().collect(), coded(&["a", "b"], &[1, 1, 0]), coded(&["c", "d"], &[1])];
+        let encodings = [
+            Texts::default(),
+            ["é", ""].iter().collect(),
+            coded(&["a", "b"], &[1, 1, 0]),
+            coded(&["", "é"], &[1; 20]),
+            coded(&["c", "d"], &[1]),
+        ];
         for (first, second) in encodings.iter().flat_map(|first| encodings.iter().map(move |second| (first, second))) {
             let mut both = first.clone();
             both.append(second);
