@@ -10,7 +10,7 @@ use num_bigint::{BigInt, Sign};
 use std::ops::{Add, Mul, Sub};
 
 /// The largest left shift after which an addend of magnitude up to 2^64 still fits in 128 bits.
-const SHIFT_MAX: u32 = 62;
+pub(super) const SHIFT_MAX: u32 = 62;
 /// The number of extra low bits that a sum reserves when its first addend is a float, so that adding smaller floats
 /// rarely has to rescale the sum.
 const SPARE_BITS: i32 = 24;
@@ -318,8 +318,13 @@ impl ProductSum {
     /// product's magnitude must be below 2^62. The serialized state is the same as if each product had been added with
     /// [`Self::add`].
     pub(super) fn add_total(&mut self, total: i64, negative: i64) {
-        self.0[0].add_any(i128::from(total) + (i128::from(negative) << SHIFT_MAX), 0);
-        self.0[1].add_any((-negative).into(), SHIFT_MAX as i32);
+        self.add_halves([i128::from(total) + (i128::from(negative) << SHIFT_MAX), (-negative).into()], 0);
+    }
+
+    /// Adds the sums of the low and of the high bits of products. The low bits are in units of `2^exponent`.
+    pub(super) fn add_halves(&mut self, [low, high]: [i128; 2], exponent: i32) {
+        self.0[0].add_any(low, exponent);
+        self.0[1].add_any(high, exponent + SHIFT_MAX as i32);
     }
 
     /// Prepares an empty sum for the squares of floats near `x`, with spare low bits for smaller ones.

@@ -7,6 +7,7 @@
 mod bins;
 mod distinct;
 mod dyadic;
+mod float_products;
 mod leaders;
 mod product;
 mod quantiles;

@@ -2,6 +2,7 @@
 //! Each result is rounded only once.
 
 use super::dyadic::{Dyadic, ExactSum, ProductSum, term};
+use super::float_products::{read_column, read_products};
 use super::totals::{FLOAT_TERM_BITS, Needs, TotalsLayout};
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
@@ -214,10 +215,13 @@ pub(super) struct SpreadAggregator;
 
 impl Aggregator for SpreadAggregator {
     type State = (u64, ExactSum, ProductSum);
-    const NEEDS: Option<Needs> = Some(Needs::Products);
+    const NEEDS: Option<Needs> = Some(Needs::Squares);
 
-    fn add_totals(&self, (count, sum, squares): &mut Self::State, _: TotalsLayout, totals: &[i64]) {
+    fn add_totals(&self, (count, sum, squares): &mut Self::State, layout: TotalsLayout, totals: &[i64]) {
         *count += totals[0].cast_unsigned();
+        if let TotalsLayout::FloatSquares(window) = layout {
+            return read_column(totals, 0, window, sum, Some(squares));
+        }
         sum.add(Numeric::Int(totals[1]));
         squares.add_total(totals[3], 0);
     }
@@ -319,8 +323,14 @@ impl Aggregator for PairAggregator {
     type State = PairSums;
     const NEEDS: Option<Needs> = Some(Needs::Products);
 
-    fn add_totals(&self, state: &mut PairSums, _: TotalsLayout, totals: &[i64]) {
+    fn add_totals(&self, state: &mut PairSums, layout: TotalsLayout, totals: &[i64]) {
         state.count += totals[0].cast_unsigned();
+        if let TotalsLayout::FloatProducts(windows) = layout {
+            for (column, (sum, squares)) in state.sums.iter_mut().zip(&mut state.products[1..]).enumerate() {
+                read_column(totals, column, windows[column], sum, self.squares.then_some(squares));
+            }
+            return read_products(totals, windows, &mut state.products[0]);
+        }
         state.sums.iter_mut().zip(&totals[1..]).for_each(|(sum, total)| sum.add(Numeric::Int(*total)));
         state.products[0].add_total(totals[3], totals[6]);
         if self.squares {

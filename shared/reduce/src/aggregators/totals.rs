@@ -6,6 +6,7 @@
 //! exact, so a state is the same with or without them.
 
 use super::NO_GROUP;
+use super::float_products::{ExponentWindow, PRODUCTS_WIDTH, SQUARES_WIDTH, TERM_MAX, add_rows};
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_at};
 use multiversion::multiversion;
 use quipu_kernel::columns::bounds;
@@ -29,6 +30,8 @@ const FEW_GROUPS: usize = 16;
 const COPIES: usize = 4;
 /// The number of floats that are split at once, so that their parts stay in the L1 cache.
 const SPLIT_ROWS: usize = 1024;
+/// The totals of products of floats stop growing at this size, because one outlier gives every group a state as well.
+const FLOAT_PRODUCTS_BYTES_MAX: usize = 2 << 20;
 static NO_DECIMALS: Decimals = Decimals::Any(Vec::new());
 
 /// The kind of per-group running totals that an aggregator needs.
@@ -38,6 +41,8 @@ pub(super) enum Needs {
     /// The sum of ints or floats.
     Sum,
     DecimalSum,
+    /// The sum of a column, and the sum of its squares.
+    Squares,
     /// The sum of each of two columns, the sum of their products, and the sums of their squares.
     Products,
 }
@@ -48,15 +53,24 @@ pub(super) enum TotalsLayout {
     #[default]
     Count,
     /// The sum of ints, or of the unscaled integers of decimals that all have this `scale`.
-    Ints { scale: u8 },
+    Ints {
+        scale: u8,
+    },
     /// The layout for decimals of `scale` mixed with integers, as `if(paid, price, 0)` produces. It holds the count of
     /// the decimals, their sum, and the sum of the integers.
-    TwoScales { scale: u8 },
+    TwoScales {
+        scale: u8,
+    },
     /// A sum of floats, held in two totals as `high * 2^(exponent + FLOAT_TERM_BITS) + low * 2^exponent`.
-    Floats { exponent: i32 },
+    Floats {
+        exponent: i32,
+    },
     /// For two int columns y and x: the sums of `y`, `x`, `x * y`, `y * y` and `x * x`, and the number of rows in which
     /// `x * y` is negative.
     Products,
+    /// The cells of [`float_products`](super::float_products) for one column, and for two.
+    FloatSquares(ExponentWindow),
+    FloatProducts([ExponentWindow; 2]),
 }
 
 impl TotalsLayout {
@@ -67,6 +81,8 @@ impl TotalsLayout {
             Self::Floats { .. } => 3,
             Self::TwoScales { .. } => 4,
             Self::Products => 7,
+            Self::FloatSquares(_) => SQUARES_WIDTH,
+            Self::FloatProducts(_) => PRODUCTS_WIDTH,
         }
     }
 }
@@ -78,7 +94,7 @@ pub(super) struct BlockTerms<'a> {
     /// An upper bound on how much the block changes any total.
     bound: i64,
     ints: [&'a [i64]; 2],
-    floats: &'a [f64],
+    floats: [&'a [f64]; 2],
     decimals: &'a Decimals,
 }
 
@@ -102,7 +118,7 @@ impl Totals {
             let (low, high) = bounds(ints);
             Some(low.checked_abs()?.max(high).max(1))
         };
-        let (mut ints, mut floats): ([&[i64]; 2], &[f64]) = Default::default();
+        let (mut ints, mut floats): ([&[i64]; 2], [&[f64]; 2]) = Default::default();
         let mut decimals = &NO_DECIMALS;
         // Once the `TwoScales` layout is in use, keep it even for a block with a single scale, because changing the
         // layout has to visit every group.
@@ -123,10 +139,26 @@ impl Totals {
                 (TotalsLayout::TwoScales { scale }, greatest)
             }
             (Needs::Sum, Column::Float(all), _) => {
-                floats = all;
+                floats[0] = all;
                 (TotalsLayout::Floats { exponent: self.exponent_for(all)? }, 1 << FLOAT_TERM_BITS)
             }
-            (Needs::Products, Column::Int(y), Column::Int(x)) => {
+            (Needs::Squares | Needs::Products, Column::Float(y), Column::Float(x))
+                if self.memory_bytes() < FLOAT_PRODUCTS_BYTES_MAX =>
+            {
+                floats = [y, x];
+                // The windows are kept, because changing the layout has to visit every group.
+                let current = match self.layout {
+                    TotalsLayout::FloatSquares(window) => [Some(window), None],
+                    TotalsLayout::FloatProducts(windows) => windows.map(Some),
+                    _ => [None; 2],
+                };
+                let window = |column: usize| ExponentWindow::covering(floats[column], current[column]);
+                match needs {
+                    Needs::Squares => (TotalsLayout::FloatSquares(window(0)?), TERM_MAX),
+                    _ => (TotalsLayout::FloatProducts([window(0)?, window(1)?]), TERM_MAX),
+                }
+            }
+            (Needs::Squares | Needs::Products, Column::Int(y), Column::Int(x)) => {
                 ints = [y, x];
                 (
                     TotalsLayout::Products,
@@ -160,7 +192,7 @@ impl Totals {
     }
 
     /// Adds each row to the totals of its group, and ignores rows whose group index is `count` or more. Returns the
-    /// rows that were not added because their floats are not multiples of the fixed-point unit.
+    /// rows that were not added because their floats do not fit the fixed-point format.
     pub(super) fn add(&mut self, terms: BlockTerms<'_>, groups: &[u32], count: usize) -> Vec<usize> {
         let BlockTerms { layout, bound, ints: [y, x], floats, decimals } = terms;
         (self.layout, self.bound) = (layout, self.bound + bound);
@@ -182,9 +214,16 @@ impl Totals {
                 };
                 scatter(&mut self.cells, groups, y.iter().zip(x).map(terms));
             }
+            TotalsLayout::FloatSquares(own) => {
+                return add_rows::<SQUARES_WIDTH>(&mut self.cells, groups, [own; 2], floats);
+            }
+            TotalsLayout::FloatProducts(own) => {
+                return add_rows::<PRODUCTS_WIDTH>(&mut self.cells, groups, own, floats);
+            }
             TotalsLayout::Floats { exponent } => {
                 let (split, mut parts, mut refused) = (FloatSplit::new(exponent), [[0; 2]; SPLIT_ROWS], Vec::new());
-                for (chunk, (floats, groups)) in floats.chunks(SPLIT_ROWS).zip(groups.chunks(SPLIT_ROWS)).enumerate() {
+                for (chunk, (floats, groups)) in floats[0].chunks(SPLIT_ROWS).zip(groups.chunks(SPLIT_ROWS)).enumerate()
+                {
                     let mut groups = Cow::Borrowed(groups);
                     if !split_all(&split, floats, &mut parts) {
                         for (row, (group, x)) in groups.to_mut().iter_mut().zip(floats).enumerate() {
@@ -257,7 +296,7 @@ fn scale_and_magnitude(decimals: &Decimals, scale: u8) -> Option<(u8, i64)> {
 
 /// Returns the biased exponent of the greatest absolute value in `floats`.
 #[multiversion(targets("x86_64+avx2"))]
-fn greatest_exponent(floats: &[f64]) -> i32 {
+pub(super) fn greatest_exponent(floats: &[f64]) -> i32 {
     floats.iter().fold(0, |greatest, x| greatest.max((x.to_bits() >> 32) as i32 & i32::MAX)) >> 20
 }
 
