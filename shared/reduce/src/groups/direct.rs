@@ -1,13 +1,15 @@
-//! Finds groups without hashing. Keys that are dictionary codes, booleans or ints in a small range are used as indexes
-//! into an array of group numbers.
+//! Finds groups without hashing. Keys that are dictionary codes, booleans, or ints in a small range or in long runs
+//! are used as indexes into an array of group numbers.
 //!
 //! The array is only a cache of the hash table. It is reused as long as new blocks have the same dictionaries, and
 //! their int keys stay within the ranges that it covers.
 
 use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
+use foldhash::fast::RandomState;
 use quipu_kernel::columns::bounds;
 use quipu_spec::block::{Column, Decimals, RowState, TextList, Texts};
+use std::collections::HashMap;
 use std::hint::select_unpredictable;
 use std::sync::Arc;
 
@@ -20,6 +22,8 @@ const STABLE_CELLS_MAX: usize = 1 << 21;
 const CELLS_PER_ROW: usize = 1024;
 /// Dictionaries of at most this size are compared by their strings. A partition column has a new one in every block.
 const COMPARED_BYTES_MAX: usize = 4096;
+/// Work for each cell or run is negligible if a block has this many times as many rows.
+const AMORTISING_ROWS: usize = 32;
 /// Marks a cell of the lookup array whose group is being looked up in the hash table.
 const PENDING: u32 = NO_GROUP - 1;
 
@@ -46,6 +50,8 @@ enum Axis {
         scale: u8,
     },
     Boolean,
+    /// The lengths of the runs of equal ints, such as truncated timestamps. It covers only its own block.
+    Runs(Vec<usize>),
 }
 
 impl Axis {
@@ -64,8 +70,12 @@ impl Axis {
                 bounds(&Vec::from_iter(ints.iter().zip(nulls).map(int)))
             }
         };
-        let len = usize::try_from(high.checked_sub(low)?).ok().filter(|len| *len < STABLE_CELLS_MAX)? + 1;
-        Some(Self::Range { low, len, scale })
+        if high.abs_diff(low) < STABLE_CELLS_MAX as u64 {
+            return Some(Self::Range { low, len: high.abs_diff(low) as usize + 1, scale });
+        }
+        let runs_max = ints.len() / AMORTISING_ROWS;
+        let runs = Vec::from_iter(ints.chunk_by(i64::eq).map(<[i64]>::len).take(runs_max));
+        (runs.len() < runs_max).then_some(Self::Runs(runs))
     }
 
     fn cells(&self) -> usize {
@@ -73,6 +83,7 @@ impl Axis {
             Self::Dictionary(dictionary) => dictionary.len(),
             Self::Range { len, .. } => *len,
             Self::Boolean => 2,
+            Self::Runs(runs) => runs.len(),
         }
     }
 
@@ -86,6 +97,19 @@ impl Axis {
             }
             (Self::Boolean, Self::Boolean) => true,
             _ => false,
+        }
+    }
+
+    /// Returns the position on `old` of each position's value, or `None` if the axes are not cheap to match.
+    fn positions_on(&self, old: &Self) -> Option<Vec<Option<usize>>> {
+        match (self, old) {
+            (Self::Dictionary(own), Self::Dictionary(old))
+                if own.memory_bytes() + old.memory_bytes() <= COMPARED_BYTES_MAX =>
+            {
+                let codes: HashMap<&str, usize, RandomState> = old.iter().zip(0..).collect();
+                Some(own.iter().map(|text| codes.get(text).copied()).chain([Some(old.len())]).collect())
+            }
+            _ => (self.covers(old) && old.covers(self)).then(|| (0..self.cells()).map(Some).collect()),
         }
     }
 
@@ -117,6 +141,11 @@ impl Axis {
             (Self::Range { low, .. }, _, Some((ints, _))) => {
                 each(cells, size, ints, key.nulls, |int| int.wrapping_sub(*low) as u32);
             }
+            (Self::Runs(runs), ..) => {
+                let mut codes = Vec::with_capacity(cells.len());
+                runs.iter().zip(0..).for_each(|(len, code)| codes.resize(codes.len() + len, code));
+                each(cells, size, &codes, key.nulls, |code| *code);
+            }
             _ => unreachable!("the axis covers the column"),
         }
     }
@@ -124,6 +153,10 @@ impl Axis {
 
 fn has_dictionary(axes: &[Axis]) -> bool {
     axes.iter().any(|axis| matches!(axis, Axis::Dictionary(_)))
+}
+
+fn has_runs(axes: &[Axis]) -> bool {
+    axes.iter().any(|axis| matches!(axis, Axis::Runs(_)))
 }
 
 fn ints_of(column: &Column) -> Option<(&[i64], u8)> {
@@ -136,9 +169,9 @@ fn ints_of(column: &Column) -> Option<(&[i64], u8)> {
 
 impl DirectIndex {
     /// Returns whether each of the table's `groups` has one cell, so that an empty cell means a new key. A dictionary
-    /// may have a string twice.
+    /// may have a string twice, and two runs the same int.
     pub(super) fn knows_all(&self, groups: usize) -> bool {
-        self.filled == groups && !has_dictionary(&self.axes)
+        self.filled == groups && !has_dictionary(&self.axes) && !has_runs(&self.axes)
     }
 
     /// Returns the bytes of the array beyond those that are part of a shard's fixed memory.
@@ -155,12 +188,17 @@ impl DirectIndex {
             let is_stable = cover(&self.refused) && !has_dictionary(&axes);
             let axes: Vec<Axis> = axes.into_iter().map(Axis::widened).collect();
             let cells = axes.iter().try_fold(1_usize, |cells, axis| cells.checked_mul(axis.cells()))?;
-            if cells > (CELLS_PER_ROW * states.len()).min(if is_stable { STABLE_CELLS_MAX } else { CELLS_MAX }) {
+            // An array that serves one block saves lookups only if rows share its cells.
+            let cells_per_row = if has_runs(&axes) { 1 } else { CELLS_PER_ROW };
+            if cells > (cells_per_row * states.len()).min(if is_stable { STABLE_CELLS_MAX } else { CELLS_MAX }) {
                 self.refused = axes;
                 return None;
             }
-            (self.axes, self.filled, self.refused) = (axes, 0, Vec::new());
+            let kept = if AMORTISING_ROWS * cells < states.len() { self.rearranged(&axes) } else { None };
+            (self.axes, self.refused) = (axes, Vec::new());
             self.cells.clear();
+            self.cells.extend(kept.unwrap_or_default());
+            self.filled = self.cells.iter().filter(|group| **group != NO_GROUP).count();
             self.cells.resize(cells + 1, NO_GROUP);
         }
         let mut cells = vec![0; states.len()];
@@ -174,12 +212,27 @@ impl DirectIndex {
         Some(cells)
     }
 
+    /// Returns the known groups as an array over `axes`. The dictionaries of a table's files often have the same
+    /// strings in different orders.
+    fn rearranged(&self, axes: &[Axis]) -> Option<Vec<u32>> {
+        if self.filled == 0 || self.axes.len() != axes.len() {
+            return None;
+        }
+        let mut sources = vec![Some(0)];
+        for (new, old) in axes.iter().zip(&self.axes) {
+            let positions = new.positions_on(old)?;
+            let extended = |cell: Option<usize>| positions.iter().map(move |at| Some(cell? * old.cells() + (*at)?));
+            sources = sources.into_iter().flat_map(extended).collect();
+        }
+        Some(sources.into_iter().map(|cell| cell.map_or(NO_GROUP, |cell| self.cells[cell])).collect())
+    }
+
     /// Returns the group of each row, given the rows' indexes in the lookup array. For array cells that have no group
     /// yet, `look_up` is called with the first row of each cell, and must return the groups of those rows.
     pub(super) fn groups_of(&mut self, cells: &[u32], look_up: impl FnOnce(&[usize]) -> Vec<u32>) -> Vec<u32> {
         let known = |array: &[u32]| cells.iter().map(|cell| array[*cell as usize]).collect::<Vec<u32>>();
         let left_out = self.cells.len() as u32 - 1;
-        // Skip the lookup if the array is empty. A dictionary change clears it, in every block if the files are small.
+        // Skip the lookup if the array is empty. A change of axes may clear it in every block.
         if self.filled > 0 {
             let groups = known(&self.cells);
             let is_new = |any, (group, cell): (&u32, &u32)| any | (*group == NO_GROUP) & (*cell != left_out);
@@ -189,7 +242,7 @@ impl DirectIndex {
         }
         // Collect the first row of each cell that has no group yet. With many cells the loop is branchless, because the
         // branch would be unpredictable. With few, a store in every row would delay the next row's load.
-        let has_few_cells = 32 * self.cells.len() < cells.len();
+        let has_few_cells = AMORTISING_ROWS * self.cells.len() < cells.len();
         let (mut firsts, mut count) = (vec![0; cells.len().min(self.cells.len()) + 1], 0);
         self.cells[left_out as usize] = PENDING;
         for (row, cell) in cells.iter().enumerate() {

@@ -5,7 +5,7 @@
 use crate::encoding::{from_ordered_bits, ordered_bits};
 use crate::key_column::{KeyColumn, decimal_key, scaling};
 use quipu_kernel::decimal::i256;
-use quipu_spec::block::Column;
+use quipu_spec::block::{Column, Texts};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{ColumnType, Scalar};
 
@@ -114,6 +114,10 @@ pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: 
     match column.column {
         Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => {
             append(keys, nulls, rows, |row| short_int(all[row]));
+        }
+        Column::String(Texts::Coded { dictionary, codes }) if 2 * dictionary.len() < rows.len() => {
+            let encoded = Vec::from_iter(dictionary.iter().map(short_text));
+            append(keys, nulls, rows, |row| encoded[codes[row] as usize]);
         }
         Column::String(all) => append(keys, nulls, rows, |row| short_text(&all[row])),
         Column::Boolean(all) => append(keys, nulls, rows, |row| (u128::from(all[row]) << 120, 1)),
