@@ -102,7 +102,13 @@ fn sort_by_keys<'a>(
     };
     if words.len() < PACKED_KEYS_MIN || round == ROUNDS_MAX {
         prefetch(words);
-        return words.sort_unstable_by_key(|word| tail(*word));
+        // The next few bytes decide most comparisons, without a call to `memcmp`.
+        for word in words.iter_mut() {
+            *word = window(tail(*word))[0].swap_bytes() & !index_mask | *word & index_mask;
+        }
+        words.sort_unstable();
+        let ties = words.chunk_by_mut(|a, b| a ^ b <= index_mask);
+        return ties.for_each(|tied| tied.sort_unstable_by_key(|word| tail(*word)));
     }
     let (first, mut differing, mut longest) = (window(tail(words[0])), [0; WINDOW_BYTES / 8], 0);
     for batch in words.chunks(PREFETCHED_AT_ONCE) {

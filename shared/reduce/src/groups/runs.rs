@@ -81,6 +81,14 @@ impl<'a> RunEntry<'a> {
         let rest = || if is_short { self.key.len().cmp(&other.key.len()) } else { self.key.cmp(other.key) };
         self.prefix.cmp(&other.prefix).then_with(rest)
     }
+
+    /// Neighbours in key order share their first bytes, so the last ones are compared before `memcmp` is called.
+    #[inline(always)]
+    fn has_same_key(&self, other: &Self) -> bool {
+        let (a, b) = (self.key, other.key);
+        let rest = || a.last_chunk::<8>() == b.last_chunk() && a == b;
+        self.prefix == other.prefix && if a.len() <= PREFIX_BYTES { a.len() == b.len() } else { rest() }
+    }
 }
 
 /// Appends a key and its value to a run.
@@ -323,11 +331,14 @@ fn for_ranges_erased(
         let (mut entries, mut sources) = (Vec::new(), 0);
         for bytes in &spans {
             let (own, before) = (entries_of(bytes).skip_while(|entry| entry.order(first).is_lt()), entries.len());
-            entries.extend(own.take_while(|entry| end.is_none_or(|end| entry.order(end).is_lt())));
+            // Less than one span lies beyond the range, so decoding it costs less than comparing every key.
+            entries.extend(own);
+            let within = entries[before..].partition_point(|entry| end.is_none_or(|end| entry.order(end).is_lt()));
+            entries.truncate(before + within);
             sources += usize::from(entries.len() > before);
         }
         let entries = if sources > 1 { sorted(&entries) } else { entries };
-        work(&mut entries.chunk_by(|a, b| a.order(b).is_eq()))
+        work(&mut entries.chunk_by(RunEntry::has_same_key))
     };
     let (range, ranges) = (&range, firsts.len());
     let threads = threads.min(ranges);
