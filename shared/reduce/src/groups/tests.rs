@@ -4,7 +4,7 @@ use super::keys::{PREFIX_BYTES, append_short, prefix, read_key, write_key};
 use super::{GroupPlan, GroupReducers, KeyColumn, RunFile, RunStorage};
 use crate::{JobReducers, NamedResult, ReduceError, ReducerSet, parse_reductions, reduction_name};
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
-use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::block::{Block, Column, RowState, Texts, Values};
 use quipu_spec::job::{ColumnType, Reduction, RowFormat, Scalar};
 
 const REDUCTIONS: &str = "count,sum,mean,min,max,variance,stddev,median,distinct,product";
@@ -486,4 +486,83 @@ fn runs_are_merged_early_only_if_they_shrink() {
         }
         assert_eq!(all.is_compaction_due(), is_due, "{keys} keys");
     }
+}
+
+proptest! {
+    #[test]
+    fn totals_of_float_products_match_row_by_row_sums(
+        top in proptest::sample::select(vec![26, 1_030, 2_044_u64]),
+        blocks in proptest::collection::vec(proptest::collection::vec((any::<u64>(), 0..150_usize), 1..90), 1..4),
+    ) {
+        use Reduction::{Corr, Cov, Variance};
+        let row = |&(bits, kind): &(u64, usize)| {
+            let float = |field: u64| f64::from_bits(bits & !(0x7ff << 52) | field << 52);
+            let rare = [0.0, -0.0, float(0), float(top + 2), float(top + 3), float(top - 21), f64::INFINITY];
+            ((bits % 5) as i64, Scalar::Float(rare.get(kind).copied().unwrap_or(float(top - bits % 21))))
+        };
+        let blocks = Vec::from_iter(blocks.iter().map(|rows| rows.iter().map(row).collect()));
+        let partial = |is_typed| partial_of(ColumnType::Float, &[Variance, Cov, Corr], &blocks, is_typed);
+        prop_assert!(partial(true) == partial(false));
+    }
+}
+
+#[test]
+fn totals_of_float_products_do_not_overflow() {
+    // The first row sets the window. The others are at its top, and the low halves of their squares are nearly 2^62.
+    let mut groups = GroupReducers::new(plan(ColumnType::Float, &[Reduction::Variance])).unwrap();
+    push(&mut groups, &[0], &values(Column::Float(vec![1.0]), &[false]));
+    let block = values(Column::Float(vec![8.0_f64.next_down(); 4_096]), &[false; 4_096]);
+    (0..520).for_each(|_| push(&mut groups, &[1; 4_096], &block));
+    assert!(groups.finish(u64::MAX).unwrap().ends_with(b"{\"k\":1,\"variance\":0.0}\n"));
+}
+
+#[test]
+fn runs_and_changing_dictionaries_match_a_sorted_map() {
+    const ROWS: usize = 1_500;
+    let words = ["", "é", "cash", "a string beyond the prefix", "cash", "app"];
+    for chosen in [&[0][..], &[1], &[0, 1], &[1, 2], &[2, 0]] {
+        let mut table = super::KeyTable::default();
+        let mut model = std::collections::BTreeMap::new();
+        let shapes = [(100, 40), (1, 0), (1, 0), (700, 0), (ROWS, 40), (50, 62), (1, 40), (1, 1), (1, 0)];
+        for (block, (run, shift)) in shapes.into_iter().enumerate() {
+            let coded = |len: usize| {
+                let dictionary = std::sync::Arc::new(words.iter().cycle().skip(block * len).take(len).collect());
+                Column::String(Texts::Coded { dictionary, codes: (0..ROWS).map(|n| (n % 23 % len) as u32).collect() })
+            };
+            let ints = Column::Int((0..ROWS).map(|n| ((n / run % 3) as i64 - 1) << shift).collect());
+            let columns = [ints, coded(5), coded(2 + block % 3)];
+            let nulls = [7, 11, 13].map(|step| Vec::from_iter((0..ROWS).map(|n| n % step == block)));
+            let key = |at: &usize| KeyColumn { column: &columns[*at], nulls: (block % 4 > 0).then_some(&nulls[*at]) };
+            let keys = Vec::from_iter(chosen.iter().map(key));
+            let states = Vec::from_iter((0..ROWS).map(|n| if n % 17 == 0 { RowState::Hole } else { RowState::Valid }));
+            for (row, group) in table.groups_of(&keys, &states).into_iter().enumerate() {
+                let mut bytes = Vec::new();
+                keys.iter().for_each(|key| write_key(&mut bytes, key, row));
+                let is_hole = states[row] == RowState::Hole;
+                assert_eq!(group, if is_hole { u32::MAX } else { *model.entry(bytes).or_insert(group) });
+            }
+        }
+        assert!(table.sorted().map(|group| (table.key(group).to_vec(), group as u32)).eq(model));
+    }
+}
+
+#[test]
+fn merged_long_keys_match_a_sorted_map() {
+    let mut plan = GroupPlan { groups_max: u64::MAX, ..plan(ColumnType::Int, &[Reduction::Count]) };
+    plan.keys[0].1 = ColumnType::String;
+    let mut all = GroupReducers::new(plan.clone()).unwrap();
+    let mut model = std::collections::BTreeMap::new();
+    let values = values(Column::Int(vec![1; 7_000]), &[false; 7_000]);
+    for step in 1..4 {
+        let text = |n: usize| format!("{}{n}{}", "é".repeat(n % 11), "/index.html".repeat(n % 2));
+        let texts: Texts = (0..7_000).map(|n| text(n * step)).collect();
+        texts.iter().for_each(|text| *model.entry(text.to_owned()).or_insert(0) += 1);
+        let mut part = GroupReducers::new(plan.clone()).unwrap();
+        let keys = [KeyColumn { column: &Column::String(texts), nulls: None }];
+        part.push(&Block::default(), &keys, &[&values], &values.states, None).unwrap();
+        all.append(&part).unwrap();
+    }
+    let expected: String =
+        model.iter().map(|(text, count)| format!("{{\"k\":\"{text}\",\"count\":{count}}}\n")).collect();
+    assert!(all.finish(u64::MAX).unwrap() == expected.as_bytes());
 }
