@@ -18,4 +18,4 @@ pub(crate) use external::ExternalSort;
 pub(crate) use keys::KeyList;
 pub(crate) use rows::{SortRows, bytes_of, concatenated, estimated_bytes, is_flat, shortest_start};
 pub use space::{ClientSpace, SortSpace, TemporarySpace};
-pub(crate) use tasks::OrderedTasks;
+pub(crate) use tasks::{OrderedTasks, map_in_order};

@@ -1,18 +1,76 @@
 //! Groups the rows of a batch by the values of its partition columns.
 
+use super::split::PARTITIONS_MAX;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Date32Type;
-use arrow_array::{Array, RecordBatch, downcast_integer_array};
+use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, downcast_integer_array, make_array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::DataType;
+use arrow_select::take::take_record_batch;
+use bytes::Bytes;
+use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use quipu_calc::render::write_plain;
 use quipu_spec::job::Scalar;
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
+/// The text of a partition's value in each partition column.
+type PartitionValues = Vec<Vec<u8>>;
+
+/// The rows that one row group has for one partition.
+pub(super) struct PartitionRows {
+    /// Partitions share a batch, because thousands of small arrays would fragment the heap.
+    batch: Arc<RecordBatch>,
+    pub(super) rows: Range<usize>,
+    /// The rows' share of the memory of the row group.
+    pub(super) bytes: usize,
+}
+
+impl PartitionRows {
+    pub(super) fn into_batch(self) -> io::Result<RecordBatch> {
+        let column = |all: &ArrayRef| {
+            let own = all.slice(self.rows.start, self.rows.len());
+            // A null bitmap affects where pages end, so drop one that only other partitions need.
+            if own.nulls().is_some() && own.null_count() == 0 { make_array(own.to_data()) } else { own }
+        };
+        RecordBatch::try_new(self.batch.schema(), self.batch.columns().iter().map(column).collect())
+            .map_err(io::Error::other)
+    }
+}
+
+/// Decodes a row group, and divides its columns `others` by the values of its columns `keys`.
+pub(super) fn scatter(
+    group: Bytes,
+    keys: &[usize],
+    others: &[usize],
+) -> io::Result<Vec<(PartitionValues, PartitionRows)>> {
+    let mut parts = Vec::new();
+    for batch in ParquetRecordBatchReaderBuilder::try_new(group)?.with_batch_size(usize::MAX).build()? {
+        let batch = batch.map_err(io::Error::other)?;
+        // One partition beyond the limit is enough for the caller to report too many partitions.
+        let mut partitions = Vec::from_iter(rows_by_partition(&batch, keys)?.into_iter().take(PARTITIONS_MAX + 1));
+        let kept = batch.project(others).map_err(io::Error::other)?;
+        let row_bytes = kept.get_array_memory_size() / kept.num_rows().max(1);
+        // A slice of a nested column would keep the children of all partitions.
+        let is_nested = kept.columns().iter().any(|column| column.data_type().is_nested());
+        for sharing in partitions.chunks_mut(if is_nested { 1 } else { usize::MAX }) {
+            let order = UInt32Array::from(Vec::from_iter(sharing.iter().map(|(_, rows)| &rows[..])).concat());
+            let batch = Arc::new(take_record_batch(&kept, &order).map_err(io::Error::other)?);
+            let mut first = 0;
+            for (values, own) in sharing {
+                let (rows, bytes) = (first..first + own.len(), row_bytes * own.len());
+                first = rows.end;
+                parts.push((std::mem::take(values), PartitionRows { batch: Arc::clone(&batch), rows, bytes }));
+            }
+        }
+    }
+    Ok(parts)
+}
+
 /// Returns the rows of each partition in ascending order, by the texts of its values in the columns `keys`.
-pub(super) fn rows_by_partition(batch: &RecordBatch, keys: &[usize]) -> io::Result<BTreeMap<Vec<Vec<u8>>, Vec<u32>>> {
+fn rows_by_partition(batch: &RecordBatch, keys: &[usize]) -> io::Result<BTreeMap<PartitionValues, Vec<u32>>> {
     let columns = Vec::from_iter(keys.iter().map(|key| Arc::clone(batch.column(*key))));
     let fields = columns.iter().map(|column| SortField::new(column.data_type().clone())).collect();
     let encoded = RowConverter::new(fields).and_then(|converter| converter.convert_columns(&columns));

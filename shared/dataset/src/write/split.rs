@@ -2,9 +2,9 @@
 //!
 //! A job's results are bit-identical wherever they are computed, so the files split from them are bit-identical too.
 
-use super::partitions::rows_by_partition;
+use super::partitions::{PartitionRows, scatter};
 use super::text_file::TextFile;
-use arrow_array::{RecordBatch, UInt32Array};
+use crate::sort::{OrderedTasks, map_in_order};
 use arrow_schema::{DataType, SchemaRef};
 use bytes::{Buf, Bytes};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
@@ -22,7 +22,11 @@ use std::io::{self, BufRead, IoSlice, Read};
 /// Buffered rows are written to files once they reach this many bytes.
 const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The maximum number of partitions among the buffered rows. More partitions would give tiny files.
-const PARTITIONS_MAX: usize = 1024;
+pub(super) const PARTITIONS_MAX: usize = 1024;
+/// The most threads that decode row groups, or encode files. Each holds one in memory, and all of them feed one sink.
+const THREADS_MAX: usize = 8;
+/// The memory for row groups that are decoded ahead of the next one, if each is as large as the largest so far.
+const READ_AHEAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// A callback that receives each finished file: its partition directories (each with a trailing slash), its bytes and
 /// its row count.
@@ -62,17 +66,20 @@ impl<T> HeldRows<T> {
 }
 
 impl Splitter {
-    /// Reads `results` to their end, and passes each file to `sink`.
+    /// Reads `results` to their end, and passes each file to `sink`. Partitioned Parquet is decoded and encoded on
+    /// several threads, which changes neither the files nor their order.
     pub fn split(&self, mut results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
         match self.format {
             RowFormat::Csv => self.split_csv(results, sink),
-            RowFormat::Parquet => self.split_parquet(&mut || next_group(&mut results), sink),
+            RowFormat::Parquet => {
+                self.split_parquet(&mut || next_group(&mut results), quipu_calc::cores().min(THREADS_MAX), sink)
+            }
             _ => self.split_json(results, sink),
         }
     }
 
     /// Like [`Self::split`], for results that are already in memory. Parquet row groups are sliced from the buffer
-    /// without copying, and text that makes one file is not parsed into fields.
+    /// without copying, and text that makes one file is not parsed into fields. All work is done on the calling thread.
     pub fn split_buffer(&self, mut results: impl Buf, sink: FileSink<'_>) -> io::Result<()> {
         if self.format != RowFormat::Parquet {
             return match self.as_one_file(&results) {
@@ -84,7 +91,7 @@ impl Splitter {
             let len = results.has_remaining().then(|| results.try_get_u64_le()).transpose()?;
             Ok(len.map(|len| results.copy_to_bytes(results.remaining().min(len as usize))))
         };
-        self.split_parquet(&mut groups, sink)
+        self.split_parquet(&mut groups, 1, sink)
     }
 
     /// Returns the only file of text results, or `None` if they need [`Self::split`].
@@ -106,10 +113,11 @@ impl Splitter {
 
     /// Calls `next` to buffer rows until it returns false, and passes each partition's buffered rows through `encode`
     /// to `sink`. If there are no rows at all, writes the file `empty`, so that the dataset has a schema.
-    fn write_files<T>(
+    fn write_files<T: Send>(
         &self,
         mut next: impl FnMut(&mut HeldRows<T>) -> io::Result<bool>,
-        encode: impl Fn(Vec<T>) -> io::Result<Vec<u8>>,
+        encode: impl Fn(Vec<T>) -> io::Result<Vec<u8>> + Sync,
+        threads: usize,
         empty: &[u8],
         sink: FileSink<'_>,
     ) -> io::Result<()> {
@@ -125,9 +133,12 @@ impl Splitter {
                 }
             }
             has_rows |= held.rows > 0;
-            for (dirs, (items, rows)) in held.partitions {
-                sink(&dirs, &encode(items)?, rows)?;
-            }
+            map_in_order(
+                Vec::from_iter(held.partitions),
+                threads,
+                &|(dirs, (items, rows))| (dirs, encode(items), rows),
+                &mut |(dirs, file, rows)| sink(&dirs, &file?, rows),
+            )?;
         }
         if has_rows || empty.is_empty() { Ok(()) } else { sink("", empty, 0) }
     }
@@ -181,7 +192,7 @@ impl Splitter {
             Ok(is_row)
         };
         let empty = line(names.as_byte_record(), &Vec::from_iter(0..names.len()));
-        self.write_files(next, |rows| Ok([&header[..], &rows].concat()), &empty, sink)
+        self.write_files(next, |rows| Ok([&header[..], &rows].concat()), 1, &empty, sink)
     }
 
     fn split_json(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
@@ -209,7 +220,7 @@ impl Splitter {
             has_rows = true;
             Ok(true)
         };
-        self.write_files(next, Ok, &[], sink)?;
+        self.write_files(next, Ok, 1, &[], sink)?;
         match self.partition_by.iter().zip(seen).find(|(_, seen)| has_rows && !seen) {
             Some((name, _)) => Err(io::Error::other(format!("--partition-by: the output has no column {name}"))),
             None => Ok(()),
@@ -219,6 +230,7 @@ impl Splitter {
     fn split_parquet(
         &self,
         groups: &mut dyn FnMut() -> io::Result<Option<Bytes>>,
+        threads: usize,
         sink: FileSink<'_>,
     ) -> io::Result<()> {
         let header = groups()?.ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -232,38 +244,39 @@ impl Splitter {
                 held.add(String::new(), [group.clone()], rows.cast_unsigned(), group.len());
                 Ok(true)
             };
-            return self.write_files(next, |held| ParquetJoiner::join(&header, &held, self.codec), &empty, sink);
+            return self.write_files(next, |held| ParquetJoiner::join(&header, &held, self.codec), 1, &empty, sink);
         }
         let schema = ParquetRecordBatchReaderBuilder::try_new(header.clone())?.schema().clone();
         let (keys, others) =
             self.column_indices(&schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>())?;
-        let next = |held: &mut HeldRows<RecordBatch>| {
-            let Some(group) = groups()? else { return Ok(false) };
-            let reader = ParquetRecordBatchReaderBuilder::try_new(group)?;
-            for batch in reader.with_batch_size(usize::MAX).build()? {
-                self.scatter(&batch.map_err(io::Error::other)?, (&keys, &others), held)?;
+        let (mut tasks, mut has_input, mut group_bytes_max) = (OrderedTasks::new(threads), true, 0);
+        let next = |held: &mut HeldRows<PartitionRows>| {
+            let ahead = READ_AHEAD_BYTES_MAX.checked_div(group_bytes_max).unwrap_or(0);
+            let mut oldest = None;
+            while oldest.is_none() && has_input && tasks.len() <= ahead {
+                let group = groups().transpose();
+                has_input = matches!(group, Some(Ok(_)));
+                let Some(group) = group else { break };
+                let (keys, others) = (keys.clone(), others.clone());
+                // A read error is queued too, so that it cannot overtake the error of an earlier row group.
+                oldest = tasks.push(Box::new(move || scatter(group?, &keys, &others)))?;
+            }
+            if oldest.is_none() {
+                oldest = tasks.pop()?;
+            }
+            let Some(partitions) = oldest else { return Ok(false) };
+            group_bytes_max = group_bytes_max.max(partitions.iter().map(|(_, part)| part.bytes).sum());
+            for (values, part) in partitions {
+                let (rows, bytes) = (part.rows.len() as u64, part.bytes);
+                held.add(self.dirs(values), [part], rows, bytes);
             }
             Ok(true)
         };
-        self.write_files(next, |batches| ParquetJoiner::file_of(&batches, schema.metadata(), self.codec), &empty, sink)
-    }
-
-    fn scatter(
-        &self,
-        batch: &RecordBatch,
-        (keys, others): (&[usize], &[usize]),
-        held: &mut HeldRows<RecordBatch>,
-    ) -> io::Result<()> {
-        let rows_of = rows_by_partition(batch, keys)?;
-        let kept = batch.project(others).map_err(io::Error::other)?;
-        // Stop one partition beyond the limit, which is enough for `write_files` to report too many partitions.
-        for (values, rows) in rows_of.into_iter().take(PARTITIONS_MAX + 1) {
-            let taken =
-                arrow_select::take::take_record_batch(&kept, &UInt32Array::from(rows)).map_err(io::Error::other)?;
-            let (rows, bytes) = (taken.num_rows(), kept.get_array_memory_size() / kept.num_rows() * taken.num_rows());
-            held.add(self.dirs(values), [taken], rows as u64, bytes);
-        }
-        Ok(())
+        let encode = |parts: Vec<PartitionRows>| {
+            let batches = parts.into_iter().map(PartitionRows::into_batch).collect::<io::Result<Vec<_>>>()?;
+            ParquetJoiner::file_of(&batches, schema.metadata(), self.codec)
+        };
+        self.write_files(next, encode, threads, &empty, sink)
     }
 }
 
@@ -352,4 +365,86 @@ fn next_group(results: &mut impl BufRead) -> io::Result<Option<Bytes>> {
     let mut group = Vec::with_capacity(HELD_BYTES_MAX.min(len as usize));
     results.take(len).read_to_end(&mut group)?;
     Ok(Some(group.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_array::types::Int64Type;
+    use arrow_array::{ArrayRef, BooleanArray, Int64Array, ListArray, RecordBatch, StringViewArray, UInt32Array};
+    use arrow_select::take::take_record_batch;
+    use std::sync::Arc;
+
+    const GROUP_ROWS: i64 = 7_000;
+
+    /// Partition 0 has no nulls, and enough rows to overflow a dictionary, so that batching affects its pages.
+    fn partition(row: i64) -> i64 {
+        if row % 10 == 0 { row % 7 } else { 0 }
+    }
+
+    fn batch(group: i64, is_nested: bool) -> RecordBatch {
+        let rows = group * GROUP_ROWS..(group + 1) * GROUP_ROWS;
+        let values = || rows.clone().map(|row| (partition(row) == 0 || row % 3 > 0).then_some(row));
+        let last: ArrayRef = if is_nested {
+            Arc::new(ListArray::from_iter_primitive::<Int64Type, _, _>(values().map(|value| Some([value]))))
+        } else {
+            Arc::new(BooleanArray::from_iter(values().map(|value| Some(value? % 3 == 1))))
+        };
+        let texts = values().map(|value| Some(format!("é{}", value?).repeat(value? as usize % 4)));
+        let columns: [(_, ArrayRef); 4] = [
+            ("k", Arc::new(Int64Array::from_iter_values(rows.clone().map(partition)))),
+            ("n", Arc::new(Int64Array::from_iter(values()))),
+            ("s", Arc::new(StringViewArray::from_iter(texts))),
+            ("last", last),
+        ];
+        RecordBatch::try_from_iter(columns).unwrap()
+    }
+
+    fn file(batches: &[RecordBatch]) -> Bytes {
+        ParquetJoiner::file_of(batches, batches[0].schema_ref().metadata(), Codec::Snappy).unwrap().into()
+    }
+
+    fn split(groups: Vec<io::Result<Bytes>>, threads: usize, sink: FileSink<'_>) -> io::Result<()> {
+        let (partition_by, file_rows) = (vec!["k".into()], 2 * GROUP_ROWS as u64);
+        let splitter =
+            Splitter { format: RowFormat::Parquet, delimiter: b',', partition_by, file_rows, codec: Codec::Snappy };
+        let mut groups = [Ok(file(&[batch(0, false).slice(0, 0)]))].into_iter().chain(groups);
+        splitter.split_parquet(&mut || groups.next().transpose(), threads, sink)
+    }
+
+    #[test]
+    fn partitioned_files_match_a_batch_per_row_group_on_any_threads() {
+        for is_nested in [false, true] {
+            let batches = Vec::from_iter((0..5).map(|group| (group, batch(group, is_nested))));
+            let mut expected = Vec::new();
+            for (held, key) in batches.chunks(2).flat_map(|held| (0..7).map(move |key| (held, key))) {
+                let own = Vec::from_iter(held.iter().map(|(group, batch)| {
+                    let rows =
+                        (0..GROUP_ROWS as u32).filter(|row| partition(group * GROUP_ROWS + i64::from(*row)) == key);
+                    take_record_batch(&batch.project(&[1, 2, 3]).unwrap(), &UInt32Array::from_iter_values(rows))
+                        .unwrap()
+                }));
+                let rows: usize = own.iter().map(RecordBatch::num_rows).sum();
+                expected.push((format!("k={key}/"), file(&own).to_vec(), rows as u64));
+            }
+            let groups = Vec::from_iter(batches.into_iter().map(|(_, batch)| file(&[batch])));
+            for threads in [1, 3] {
+                let mut files = Vec::new();
+                let mut sink = |dirs: &str, bytes: &[u8], rows| {
+                    files.push((dirs.to_owned(), bytes.to_vec(), rows));
+                    Ok(())
+                };
+                split(groups.iter().cloned().map(Ok).collect(), threads, &mut sink).unwrap();
+                assert!(files == expected, "nested: {is_nested}, {threads} threads");
+            }
+        }
+    }
+
+    #[test]
+    fn read_ahead_keeps_the_order_of_errors() {
+        let group = file(&[batch(0, false)]);
+        let groups = || vec![Ok(group.clone()), Ok(group.clone()), Err(io::Error::other("read"))];
+        assert_eq!(split(groups(), 2, &mut |_, _, _| Ok(())).unwrap_err().to_string(), "read");
+        assert_eq!(split(groups(), 2, &mut |_, _, _| Err(io::Error::other("sink"))).unwrap_err().to_string(), "sink");
+    }
 }
