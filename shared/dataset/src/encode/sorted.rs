@@ -1,7 +1,7 @@
 //! Converts record batches to the forms in which they are sorted. Keys have Arrow's row format, whose bytes compare as
 //! their values do.
 
-use crate::sort::{KeyList, SortRows, is_flat};
+use crate::sort::{SortRows, binary_array, is_flat};
 use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, RecordBatch, make_array};
 use arrow_row::{RowConverter, Rows, SortField};
@@ -77,18 +77,13 @@ impl RowCodec {
 
     /// Returns a batch's encoded sort keys and its output columns. Columns that are not flat are packed as bytes.
     pub(super) fn flatten(&self, batch: &RecordBatch) -> io::Result<SortRows> {
-        let array = |rows: Rows| {
-            let mut list = KeyList::default();
-            list.extend(&rows);
-            list.into_array()
-        };
         let flat = |(index, packer): (&usize, &Option<RowConverter>)| -> io::Result<ArrayRef> {
             let column = Arc::clone(batch.column(*index));
             let Some(packer) = packer else { return Ok(column) };
-            Ok(Arc::new(array(packer.convert_columns(&[column]).map_err(io::Error::other)?)))
+            Ok(Arc::new(binary_array(packer.convert_columns(&[column]).map_err(io::Error::other)?)))
         };
         let columns = self.written.iter().zip(&self.packers).map(flat).collect::<io::Result<_>>()?;
-        Ok(SortRows { keys: array(self.keys(batch)?), columns })
+        Ok(SortRows { keys: binary_array(self.keys(batch)?), columns })
     }
 
     /// Converts the columns of [`Self::flatten`] to a batch of [`Self::types`].

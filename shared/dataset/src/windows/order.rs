@@ -13,6 +13,8 @@ use std::sync::Arc;
 const SORTED_BATCH_ROWS: usize = 16_384;
 /// The memory that sorting takes for each row, apart from its key.
 const SORT_BYTES: usize = 40;
+/// The distance between the rows whose batch is recorded, so that finding the batch of a row needs no binary search.
+const SAMPLE_ROWS: usize = 256;
 
 /// The batches of a partition, each with the sort keys and the groups of its rows.
 #[derive(Default)]
@@ -47,15 +49,17 @@ impl UnsortedPartition {
         if is_reversed {
             self.batches.reverse();
         }
-        let (mut batches, mut keys, mut starts) = (Vec::new(), KeyList::default(), vec![0]);
+        let (mut batches, mut keys, mut starts) = (Vec::new(), Vec::new(), vec![0]);
         let mut groups = Vec::with_capacity(self.batches.iter().map(|(batch, ..)| batch.num_rows()).sum());
         for (batch, own, members) in self.batches {
             groups.extend(members);
-            keys.extend(&own);
+            keys.push(own);
             starts.push(starts[batches.len()] + batch.num_rows());
             batches.push(batch);
         }
-        let (order, ties) = keys.order_with_ties();
+        let (order, ties) = KeyList::from_batches(keys).order_with_ties();
+        let batch_of = |row| starts.partition_point(|start| *start <= row) - 1;
+        let sampled_batches = (0..order.len()).step_by(SAMPLE_ROWS).map(batch_of).collect();
         let mut positions = vec![0; order.len()];
         order.iter().zip(0..).for_each(|(row, position)| positions[*row as usize] = position);
         // Number the groups in sorted order, which decides whose error an aggregate reports.
@@ -72,6 +76,7 @@ impl UnsortedPartition {
             batches,
             groups: groups.into(),
             starts,
+            sampled_batches,
             order,
             ties: ties.into(),
             positions,
@@ -86,6 +91,8 @@ pub(super) struct SortedPartition {
     groups: UInt32Array,
     /// The index of each batch's first row among all rows, and then their number.
     starts: Vec<usize>,
+    /// The batch of every [`SAMPLE_ROWS`]-th row.
+    sampled_batches: Vec<usize>,
     /// The indexes of the rows in sorted order.
     order: Vec<u32>,
     /// For each row in sorted order, the sorted position of the first row with the same key.
@@ -100,6 +107,7 @@ impl SortedPartition {
         self.bytes
     }
 
+    /// Returns the number of batches in input order.
     pub(super) fn input_batches(&self) -> usize {
         self.batches.len()
     }
@@ -111,7 +119,10 @@ impl SortedPartition {
 
     /// Returns the input batch that holds a row, and the row's index in that batch.
     fn locate(&self, row: u32) -> (usize, usize) {
-        let batch = self.starts.partition_point(|start| *start <= row as usize) - 1;
+        let mut batch = self.sampled_batches[row as usize / SAMPLE_ROWS];
+        while self.starts[batch + 1] <= row as usize {
+            batch += 1;
+        }
         (batch, row as usize - self.starts[batch])
     }
 
