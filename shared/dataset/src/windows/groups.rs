@@ -15,27 +15,27 @@ use std::hash::BuildHasher;
 const GROUP_BYTES: usize = 48;
 /// The number of recently seen int keys that are found without hashing.
 const RECENT_INTS: usize = 4096;
-/// The number of recently seen short text keys that are found without the hash table.
-const RECENT_TEXTS: usize = 2048;
+/// A key that is shorter than this is stored in its entry of the hash table.
+const INLINE_BYTES: usize = 16;
 /// The key of null, which is neither an int nor UTF-8.
 const NULL: &[u8] = &[0xff];
 
 #[derive(Default)]
 pub(super) struct ScanGroups {
     hasher: RandomState,
-    /// The hash and the number of each group.
-    table: HashTable<(u64, u32)>,
+    /// The groups with short keys. Each key is followed by a set bit, which marks its length.
+    short: HashTable<([u8; INLINE_BYTES], u32)>,
+    /// For each other group, the hash of its key, the key's index in `keys`, and the group's number.
+    long: HashTable<(u64, u32, u32)>,
     keys: KeyList,
     /// A direct-mapped cache of int keys with their groups.
     recent: Vec<(i64, u32)>,
-    /// The same for texts of up to 15 bytes, each of which is followed by a set bit, so that none is 0.
-    recent_texts: Vec<(u128, u32)>,
     bytes: usize,
 }
 
 impl ScanGroups {
     pub(super) fn len(&self) -> usize {
-        self.table.len()
+        self.short.len() + self.long.len()
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -66,24 +66,16 @@ impl ScanGroups {
     }
 
     fn text_numbers(&mut self, texts: &StringArray) -> Vec<u32> {
-        self.recent_texts.resize(RECENT_TEXTS, (0, 0));
         let (bytes, nulls) = (texts.value_data(), texts.nulls());
         let number = |(row, ends): (usize, &[i32])| {
             if nulls.is_some_and(|nulls| nulls.is_null(row)) {
                 return self.number(NULL);
             }
             let (rest, len) = (&bytes[ends[0] as usize..], (ends[1] - ends[0]) as usize);
-            let Some(head) = rest.first_chunk::<16>().filter(|head| len < head.len()) else {
-                return self.number(&rest[..len]);
-            };
-            let end = 1_u128 << (8 * len);
-            let key = u128::from_le_bytes(*head) & end.wrapping_sub(1) | end;
-            let hash = (key as u64 ^ ((key >> 64) as u64).rotate_left(21)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            let slot = (hash >> (u64::BITS - RECENT_TEXTS.ilog2())) as usize;
-            if self.recent_texts[slot].0 != key {
-                self.recent_texts[slot] = (key, self.number(&rest[..len]));
+            match rest.first_chunk() {
+                Some(head) if len < INLINE_BYTES => self.short_number(u128::from_le_bytes(*head), len),
+                _ => self.number(&rest[..len]),
             }
-            self.recent_texts[slot].1
         };
         texts.value_offsets().windows(2).enumerate().map(number).collect()
     }
@@ -92,21 +84,49 @@ impl ScanGroups {
     fn int_number(&mut self, key: i64) -> u32 {
         let slot = key as usize % RECENT_INTS;
         if self.recent[slot].0 != key {
-            self.recent[slot] = (key, self.number(&key.to_le_bytes()));
+            self.recent[slot] = (key, self.short_number(key.cast_unsigned().into(), size_of::<i64>()));
         }
         self.recent[slot].1
     }
 
+    /// Returns the group whose key is the lowest `len` bytes of `head`.
+    #[inline(always)]
+    fn short_number(&mut self, head: u128, len: usize) -> u32 {
+        let end = 1_u128 << (8 * len);
+        let key = head & end.wrapping_sub(1) | end;
+        match self.short.find(self.hasher.hash_one(key), |(own, _)| u128::from_le_bytes(*own) == key) {
+            Some((_, group)) => *group,
+            None => self.add_short(key, len),
+        }
+    }
+
+    #[inline(never)]
+    fn add_short(&mut self, key: u128, len: usize) -> u32 {
+        let entry = (key.to_le_bytes(), self.next_number(len));
+        let hash = |(own, _): &(_, u32)| self.hasher.hash_one(u128::from_le_bytes(*own));
+        self.short.insert_unique(hash(&entry), entry, hash);
+        entry.1
+    }
+
     fn number(&mut self, key: &[u8]) -> u32 {
+        if key.len() < INLINE_BYTES {
+            return self.short_number(key.iter().rfold(0, |head, byte| head << 8 | u128::from(*byte)), key.len());
+        }
         let hash = self.hasher.hash_one(key);
-        if let Some((_, group)) = self.table.find(hash, |(own, group)| *own == hash && self.keys.get(*group) == key) {
+        if let Some((.., group)) = self.long.find(hash, |(own, index, _)| *own == hash && self.keys.get(*index) == key)
+        {
             return *group;
         }
-        let group = u32::try_from(self.table.len()).expect("the groups of a partition fit in memory");
-        self.table.insert_unique(hash, (hash, group), |(own, _)| *own);
+        let group = self.next_number(key.len());
+        self.long.insert_unique(hash, (hash, self.long.len() as u32, group), |(own, ..)| *own);
         self.keys.push(key);
-        self.bytes += GROUP_BYTES + key.len();
         group
+    }
+
+    /// Counts the memory of a group that is about to be added, and returns its number.
+    fn next_number(&mut self, key_bytes: usize) -> u32 {
+        self.bytes += GROUP_BYTES + key_bytes;
+        u32::try_from(self.len()).expect("the groups of a partition fit in memory")
     }
 }
 
@@ -115,16 +135,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn string_cache_does_not_change_group_numbers() {
+    fn short_and_long_strings_are_numbered_by_first_row() {
         let text = |row: usize| match row % 4 {
             0 => None,
             1 => Some("\0".repeat(row % 19)),
             2 => Some("\u{1}".repeat(row % 19)),
-            _ => Some(format!("{:1$}", row % 1_001, 13 + row % 5)),
+            _ => Some(format!("é{:1$}", row % 1_001, 11 + row % 5)),
         };
-        let (texts, mut plain) =
-            (StringArray::from_iter((0..30_000).map(text)).slice(3, 29_997), ScanGroups::default());
-        let expected = Vec::from_iter(texts.iter().map(|text| plain.number(text.map_or(NULL, str::as_bytes))));
+        let texts = StringArray::from_iter((0..30_000).map(text).chain([text(3)])).slice(3, 29_998);
+        let mut numbers = std::collections::HashMap::new();
+        let expected = Vec::from_iter(texts.iter().map(|text| {
+            let next = numbers.len() as u32;
+            *numbers.entry(text).or_insert(next)
+        }));
         assert_eq!(ScanGroups::default().text_numbers(&texts), expected);
     }
 }
