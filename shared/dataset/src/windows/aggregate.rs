@@ -12,7 +12,7 @@ use quipu_calc::Decimal;
 use quipu_calc::reduce::{NumberedGroups, ReduceError};
 use quipu_calc::render::ResultColumn;
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Column, RowState, Values};
+use quipu_spec::block::{Column, RowState, TextList, Texts, Values};
 use quipu_spec::job::{ColumnType, Reduction, Scalar};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -145,7 +145,13 @@ pub(super) fn values_of(array: &ArrayRef, first_row: u64) -> Values {
             let decimal = |units: &i128| Decimal::new(*units, scale.unwrap_or_default()).unwrap_or(Decimal::ZERO);
             Column::Decimal(array.as_primitive::<Decimal128Type>().values().iter().map(decimal).collect())
         }
-        ColumnType::String => Column::String(array.as_string::<i32>().iter().map(Option::unwrap_or_default).collect()),
+        ColumnType::String => {
+            let texts = array.as_string::<i32>();
+            let offsets = texts.value_offsets();
+            let mut list = TextList::with_capacity(texts.len(), (offsets[texts.len()] - offsets[0]) as usize);
+            texts.iter().for_each(|text| list.push(text.unwrap_or_default()));
+            Column::String(Texts::Plain(list))
+        }
     };
     let mut states = vec![RowState::Valid; array.len()];
     if let Some(valid) = array.nulls() {

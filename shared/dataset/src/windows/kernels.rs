@@ -1,5 +1,7 @@
 //! The loops of running window functions over a column. Each keeps a state for every group.
 
+use arrow_array::builder::StringBuilder;
+use arrow_array::{Array, StringArray};
 use quipu_calc::windows::{WindowCall, WindowFunction};
 use std::sync::Arc;
 
@@ -211,6 +213,47 @@ fn combine<T: WindowValue>(function: WindowFunction, earlier: &Folded<T>, later:
             (if is_beyond || (is_nan(new) && !is_nan(old)) { new.clone() } else { old.clone() }, count)
         }
         _ => old.plus(new).map_or((T::default(), OVERFLOWED), |sum| (sum, count)),
+    }
+}
+
+/// The last string of each group. It is overwritten in place, whereas a [`RunningKernel`] allocates for every row.
+#[derive(Default)]
+pub(super) struct PreviousTexts {
+    texts: Vec<Option<String>>,
+    /// The total capacity of the strings.
+    capacity: usize,
+}
+
+impl PreviousTexts {
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of_val(&*self.texts) + self.capacity
+    }
+
+    /// Returns the previous string in each row's group. `count` is the total number of groups.
+    pub(super) fn shift(&mut self, texts: &StringArray, groups: &[u32], count: usize) -> StringArray {
+        /// A buffer is reused only if it has at most this many spare bytes.
+        const SPARE_BYTES_MAX: usize = 16;
+        self.texts.resize(count, None);
+        let offsets = texts.value_offsets();
+        let mut shifted = StringBuilder::with_capacity(groups.len(), (offsets[groups.len()] - offsets[0]) as usize);
+        for (text, group) in texts.iter().zip(groups) {
+            let last = &mut self.texts[*group as usize];
+            shifted.append_option(last.as_deref());
+            match (last, text) {
+                (Some(last), Some(text)) if (text.len()..=text.len() + SPARE_BYTES_MAX).contains(&last.capacity()) => {
+                    text.clone_into(last);
+                }
+                (last, _) => {
+                    self.capacity -= last.take().map_or(0, |old| old.capacity());
+                    *last = text.map(str::to_owned);
+                    self.capacity += last.as_ref().map_or(0, String::capacity);
+                }
+            }
+        }
+        let mut shifted = shifted.finish();
+        // The array may be held in memory, where only its strings are charged.
+        shifted.shrink_to_fit();
+        shifted
     }
 }
 

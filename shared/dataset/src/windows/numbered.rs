@@ -1,7 +1,7 @@
 //! Arguments or values of window functions with their row numbers, which take no memory if they are consecutive.
 
 use super::aggregate::values_of;
-use crate::sort::estimated_bytes;
+use crate::sort::{bytes_of, estimated_bytes};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, UInt32Array, new_null_array};
@@ -10,7 +10,7 @@ use arrow_schema::{ArrowError, Schema, SchemaRef};
 use arrow_select::concat::concat;
 use arrow_select::take::take;
 use quipu_calc::lookup::WindowValues;
-use quipu_spec::block::Column;
+use quipu_spec::block::{Column, TextList};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -105,11 +105,16 @@ pub(super) fn window_values(types: &Schema, parts: &[&NumberedRows], rows: &Rang
     let is_ordered =
         parts.iter().flat_map(|(part, own)| [own.start, own.end - 1].map(|row| part.number(row))).is_sorted();
     let len = parts.iter().map(|(_, own)| own.len()).sum();
-    for call in &mut calls {
+    for (index, call) in calls.iter_mut().enumerate() {
         call.states.reserve_exact(len);
         match &mut call.column {
             Column::Int(ints) => ints.reserve_exact(len),
             Column::Float(floats) => floats.reserve_exact(len),
+            Column::String(texts) => {
+                let bytes = parts.iter().map(|(part, own)| bytes_of(&part.columns[index..=index], own.clone())).sum();
+                *texts.plain() = TextList::with_capacity(1 + len, bytes);
+                texts.push("");
+            }
             _ => {}
         }
     }

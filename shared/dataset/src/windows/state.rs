@@ -1,6 +1,6 @@
 //! The running state of one call of a window function: converts Arrow arrays for the kernel of their type.
 
-use super::kernels::{Folded, GroupRank, OVERFLOWED, RunningKernel, ranks};
+use super::kernels::{Folded, GroupRank, OVERFLOWED, PreviousTexts, RunningKernel, ranks};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Date32Type, Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{
@@ -20,18 +20,19 @@ pub(super) struct CallState<'a> {
     floats: RunningKernel<f64>,
     ints: RunningKernel<i128>,
     texts: RunningKernel<Option<Arc<str>>>,
+    previous: PreviousTexts,
     /// The number of texts seen so far and their total length. Their ratio estimates the size of each buffered text.
     seen: (usize, usize),
 }
 
 impl<'a> CallState<'a> {
     pub(super) fn new(call: &'a WindowCall) -> Self {
-        let (ranks, floats, ints, texts, seen) = Default::default();
-        Self { call, ranks, floats, ints, texts, seen }
+        let (ranks, floats, ints, texts, previous, seen) = Default::default();
+        Self { call, ranks, floats, ints, texts, previous, seen }
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        let texts = self.texts.memory_bytes(self.seen.1 / self.seen.0.max(1));
+        let texts = self.texts.memory_bytes(self.seen.1 / self.seen.0.max(1)) + self.previous.memory_bytes();
         size_of_val(&*self.ranks) + self.floats.memory_bytes(0) + self.ints.memory_bytes(0) + texts
     }
 
@@ -45,7 +46,7 @@ impl<'a> CallState<'a> {
         (groups, count): (&[u32], usize),
         ty: &DataType,
     ) -> Result<Result<ArrayRef, usize>, ArrowError> {
-        use WindowFunction::{DenseRank, Mean, Rank, RowNumber, Sum, Unique};
+        use WindowFunction::{DenseRank, Lag, Mean, Rank, RowNumber, Sum, Unique};
         let (is_total, has_values) = (self.call.rows == usize::MAX, arguments.null_count() == 0);
         Ok(Ok(match (self.call.function, arguments.data_type()) {
             (function @ (RowNumber | Unique | Rank | DenseRank), _) => {
@@ -72,6 +73,9 @@ impl<'a> CallState<'a> {
                     values.iter_mut().for_each(|(sum, count)| *sum /= (*count).max(1) as f64);
                 }
                 array_of::<Float64Type, _>(&values, ty, |(value, _)| *value)
+            }
+            (Lag, DataType::Utf8) if self.call.rows == 1 => {
+                Arc::new(self.previous.shift(arguments.as_string(), groups, count))
             }
             (_, DataType::Utf8) => {
                 let texts = arguments.as_string::<i32>();

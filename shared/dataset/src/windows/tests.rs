@@ -76,6 +76,22 @@ fn lag_and_lead_match_their_definition() {
     }
 }
 
+#[test]
+fn lag_of_strings_matches_its_definition() {
+    let text = |row| value(row).map(|value| "é".repeat(value.unsigned_abs() as usize % 20));
+    let all: ArrayRef = Arc::new(arrow_array::StringArray::from_iter((0..ROWS).map(text)));
+    for rows in [1, 2] {
+        let call = WindowCall { rows, ..WindowCall::new("", WindowFunction::Lag) };
+        let mut state = CallState::new(&call);
+        for first in (0..ROWS).step_by(25) {
+            let groups = Vec::from_iter((first..first + 25).map(group));
+            let values = state.compute(&all.slice(first, 25), (&groups, 5), &DataType::Utf8).unwrap().unwrap();
+            let expected = (first..first + 25).map(|last| text(rows_before(last).nth(rows)?));
+            assert_eq!(*values.as_string::<i32>(), expected.collect());
+        }
+    }
+}
+
 /// How a test passes arguments and values between the stages.
 #[derive(Clone, Copy, Debug)]
 enum Route {
