@@ -233,6 +233,21 @@ fn every_tier_omits_the_same_duplicates_from_the_arguments_of_unique() {
 }
 
 #[test]
+fn shard_stops_omitting_duplicates_at_the_limits_on_keys() {
+    // Each key has two rows, so a block adds 2,048 keys. Block 49 exceeds 100,000 keys, and block 3 exceeds 4 MiB.
+    let long = format!(r#""{}" + str(i - i % 2)"#, "x".repeat(800));
+    for (key, searched_blocks) in [("i - i % 2".to_owned(), 49), (long, 3)] {
+        let rows = (searched_blocks + 1) * BLOCK_ROWS;
+        let spec = JobSpec { unique: Some(vec![key]), on_error: OnError::Fail, ..sweep("i", rows as i64, None) };
+        let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
+        let (pass, memory) = (&program.window_passes()[0], RunMemory::new(ByteBudget::new("memory", 1 << 30)));
+        let output = pass.arguments.run_with(0..rows, &ProgramInput::Generated, &[], &Arc::default(), &memory).unwrap();
+        let kept = argument_rows(pass, &output).unwrap().unwrap().len();
+        assert_eq!(kept as u64, searched_blocks * BLOCK_ROWS / 2 + BLOCK_ROWS);
+    }
+}
+
+#[test]
 fn ordered_calls_match_their_definition() {
     let rank: fn(i64) -> i64 = |i| 1 + i % 10 * 600;
     for (formula, model) in [
