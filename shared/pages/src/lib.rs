@@ -1,4 +1,4 @@
-//! The low-level parts of reading Parquet: byte sources, Thrift checks, codecs, and the pages of a column chunk.
+//! The low-level parts of Parquet: byte sources, Thrift checks, codecs, and the pages of a column chunk.
 //!
 //! [`CheckedPages`] passes the pages of a chunk to a decoder: the `parquet` crate's, or [`ChunkReader`]. Files are
 //! untrusted, so each declared size is checked against the limits here and charged to the memory budget before it is
@@ -13,6 +13,7 @@ mod charges;
 mod codecs;
 mod deltas;
 mod direct;
+mod encode;
 mod headers;
 mod kept;
 mod legacy;
@@ -26,6 +27,7 @@ mod thrift;
 pub use charges::PageCharges;
 pub use codecs::Codec;
 pub use direct::{ChunkReader, DecodedCells, PageBuffers, Storage};
+pub use encode::DecimalChunkWriter;
 pub use headers::{ChunkDamage, check_chunk};
 pub use kept::{Decoded, KeptPages};
 pub use legacy::{decode_footer, without_bounds};

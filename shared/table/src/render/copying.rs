@@ -1,13 +1,14 @@
 //! Writes Parquet row groups in which some column chunks are copied from the input file, and the others are newly
 //! encoded.
 
-use super::parquet::{append_chunk, end_part, in_parquet_units, properties, writer};
+use super::parquet::{append_chunk, end_part, properties};
+use super::row_group::RowGroupWriter;
 use super::{OutputColumns, parquet::begin_part};
 use crate::TableError;
 use arrow_array::RecordBatch;
 use arrow_schema::Schema;
 use bytes::Bytes;
-use parquet::arrow::{ArrowWriter, add_encoded_arrow_schema_to_metadata};
+use parquet::arrow::add_encoded_arrow_schema_to_metadata;
 use parquet::errors::ParquetError;
 use parquet::file::writer::SerializedFileWriter;
 use quipu_columnar::{ChunkCopy, Codec, parquet_schemas};
@@ -37,7 +38,7 @@ pub struct CopyingWriter {
     /// The index and the row range of each input row group that is still to be written.
     groups: VecDeque<(usize, Range<u64>)>,
     /// The writer of the newly encoded columns of the current row group.
-    open: Option<ArrowWriter<Vec<u8>>>,
+    open: Option<RowGroupWriter>,
 }
 
 impl CopyingWriter {
@@ -58,7 +59,7 @@ impl CopyingWriter {
 
     /// Returns the memory used by rows that are buffered and not yet written to the output.
     pub fn buffered_bytes(&self) -> u64 {
-        self.open.as_ref().map_or(0, |open| open.memory_size() as u64)
+        self.open.as_ref().map_or(0, RowGroupWriter::memory_bytes)
     }
 
     /// Writes a block of `rows` that was decoded as `batch`. A row that has failed is written with nulls.
@@ -78,9 +79,9 @@ impl CopyingWriter {
                 let batch = self.encoded.convert_all_rows(batch, values).map_err(ParquetError::from)?;
                 let open = match &mut self.open {
                     Some(open) => open,
-                    none => none.insert(writer(self.encoded.schema(), properties(Codec::Snappy))?),
+                    none => none.insert(RowGroupWriter::new(self.encoded.schema())?),
                 };
-                open.write(&in_parquet_units(&batch.slice((start - rows.start) as usize, (end - start) as usize))?)?;
+                open.write(&batch.slice((start - rows.start) as usize, (end - start) as usize))?;
             }
             if own.end > rows.end {
                 break;
@@ -93,9 +94,10 @@ impl CopyingWriter {
 
     fn write_group(&mut self, group: usize, rows: u64, out: &mut Vec<u8>) -> Result<(), CopyError> {
         let (mut encoded_bytes, mut encoded) = (Bytes::new(), Vec::new());
-        if let Some(mut open) = self.open.take() {
-            encoded = open.finish()?.row_groups().iter().flat_map(|group| group.columns().to_vec()).collect();
-            encoded_bytes = std::mem::take(open.inner_mut()).into();
+        if let Some(open) = self.open.take() {
+            let (file, footer) = open.finish()?;
+            encoded = footer.row_groups().iter().flat_map(|group| group.columns().to_vec()).collect();
+            encoded_bytes = file.into();
         }
         // Reserve space for the footer too, so that appending it does not reallocate `out` and copy the column chunks
         // again.

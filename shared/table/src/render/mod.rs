@@ -20,6 +20,7 @@ mod map;
 mod parquet;
 pub mod record;
 mod replaced;
+mod row_group;
 mod rows;
 mod text;
 

@@ -4,6 +4,7 @@
 //! not depend on shards. In transit, each group is a part: a small Parquet file prefixed with its length. A part
 //! without rows comes first, and names the columns.
 
+use super::row_group::RowGroupWriter;
 use crate::TableError;
 use arrow_array::RecordBatch;
 use arrow_schema::{Metadata, Schema, SchemaRef};
@@ -13,7 +14,7 @@ use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::arrow::{ARROW_SCHEMA_META_KEY, ArrowWriter, parquet_to_arrow_schema};
 use parquet::column::page::{CompressedPage, Page, PageWriter};
 use parquet::errors::{ParquetError, Result};
-use parquet::file::metadata::{ColumnChunkMetaData, FileMetaData, KeyValue, ParquetMetaDataReader};
+use parquet::file::metadata::{ColumnChunkMetaData, FileMetaData, KeyValue, ParquetMetaData, ParquetMetaDataReader};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::file::statistics::{Statistics, ValueStatistics};
@@ -142,7 +143,7 @@ pub(super) struct ParquetGroups {
     schema: SchemaRef,
     group_rows: u64,
     /// The writer of the current row group. `end` is the row after that group.
-    group: Option<ArrowWriter<Vec<u8>>>,
+    group: Option<RowGroupWriter>,
     end: u64,
 }
 
@@ -158,7 +159,9 @@ impl ParquetGroups {
     /// Returns the first bytes of the output: a length-prefixed Parquet file that has the schema but no rows.
     pub(super) fn header(schema: &SchemaRef) -> Result<Vec<u8>> {
         let mut out = Vec::new();
-        write_part(writer(schema, properties(Codec::Snappy))?, &mut out)?;
+        let mut empty = writer(schema, properties(Codec::Snappy))?;
+        let footer = empty.finish()?;
+        write_part(empty.inner(), &footer, &mut out)?;
         Ok(out)
     }
 
@@ -173,25 +176,27 @@ impl ParquetGroups {
         }
         let group = match &mut self.group {
             Some(group) => group,
-            none => none.insert(writer(&self.schema, properties(Codec::Snappy))?),
+            none => none.insert(RowGroupWriter::new(&self.schema)?),
         };
-        group.write(&in_parquet_units(batch)?)
+        group.write(batch)
     }
 
     /// Returns the memory used by the current row group.
     pub(super) fn buffered_bytes(&self) -> u64 {
-        self.group.as_ref().map_or(0, |group| group.memory_size() as u64)
+        self.group.as_ref().map_or(0, RowGroupWriter::memory_bytes)
     }
 
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) -> Result<()> {
-        self.group.take().map_or(Ok(()), |group| write_part(group, out))
+        let Some(group) = self.group.take() else { return Ok(()) };
+        let (file, footer) = group.finish()?;
+        write_part(&file, &footer, out)
     }
 }
 
-fn write_part(mut writer: ArrowWriter<Vec<u8>>, out: &mut Vec<u8>) -> Result<()> {
-    let columns = writer.finish()?.file_metadata().schema_descr().num_columns();
+fn write_part(file: &[u8], footer: &ParquetMetaData, out: &mut Vec<u8>) -> Result<()> {
+    let columns = footer.file_metadata().schema_descr().num_columns();
     let start = begin_part(out);
-    out.extend_from_slice(writer.inner());
+    out.extend_from_slice(file);
     end_part(out, start, columns)
 }
 

@@ -1,0 +1,36 @@
+//! Writes Parquet's hybrid of run-length encoding and bit packing, with the runs that the `parquet` crate chooses.
+
+const GROUP_VALUES: usize = 8;
+/// The length of the longest bit-packed run whose header takes one byte.
+const PACKED_VALUES_MAX: usize = 63 * GROUP_VALUES;
+
+/// Appends `values` of `width` bits each.
+pub(super) fn write_hybrid(mut values: &[u16], width: usize, out: &mut Vec<u8>) {
+    while let [first, ..] = values {
+        let is_repeated = |group: &[u16]| group.iter().all(|value| *value == group[0]);
+        let len;
+        if is_repeated(&values[..values.len().min(GROUP_VALUES)]) {
+            len = values.iter().take_while(|value| *value == first).count();
+            write_varint(len << 1, out);
+            out.extend_from_slice(&first.to_le_bytes()[..width.div_ceil(8)]);
+        } else {
+            let longest = &values[..values.len().min(PACKED_VALUES_MAX)];
+            let groups = longest.chunks_exact(GROUP_VALUES).position(is_repeated);
+            len = groups.map_or(longest.len(), |groups| groups * GROUP_VALUES);
+            write_varint(len.div_ceil(GROUP_VALUES) << 1 | 1, out);
+            for group in values[..len].chunks(GROUP_VALUES) {
+                let bits = group.iter().rfold(0, |bits, value| bits << width | u128::from(*value));
+                out.extend_from_slice(&bits.to_le_bytes()[..width]);
+            }
+        }
+        values = &values[len..];
+    }
+}
+
+fn write_varint(mut value: usize, out: &mut Vec<u8>) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
+}
