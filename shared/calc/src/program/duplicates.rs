@@ -11,17 +11,14 @@ use super::threshold::ranks;
 use super::windows::{WindowFunction, WindowPass};
 use crate::error::StepError;
 use arrow_array::Array;
-use arrow_array::cast::AsArray;
-use arrow_array::types::{Date32Type, Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_schema::DataType;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_reduce::{KeyColumn, KeyNumbers};
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
-use quipu_spec::decimal::Decimal;
+use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::job::{JobKind, OnError};
-use quipu_table::render::{OutputCell, OutputColumns};
+use quipu_table::render::{OutputCell, OutputColumns, column_of_array};
 use std::borrow::Cow;
 
 /// From this many rows on, a shard stops searching as soon as it has kept more than three quarters of its rows.
@@ -153,28 +150,6 @@ impl<'a> DuplicateSearch<'a> {
             return Some((Cow::Borrowed(column), nulls));
         }
         let array = self.output.column(index, block, values).ok()?;
-        Some((Cow::Owned(to_column(&array)?), Some((0..array.len()).map(|row| array.is_null(row)).collect())))
+        Some((Cow::Owned(column_of_array(&array)?), Some((0..array.len()).map(|row| array.is_null(row)).collect())))
     }
-}
-
-/// Converts the array of a computed column. The values of its nulls are arbitrary.
-fn to_column(array: &dyn Array) -> Option<Column> {
-    Some(match array.data_type() {
-        DataType::Boolean => Column::Boolean(array.as_boolean().values().iter().collect()),
-        DataType::Int64 => Column::Int(array.as_primitive::<Int64Type>().values().to_vec()),
-        DataType::Float64 => Column::Float(array.as_primitive::<Float64Type>().values().to_vec()),
-        DataType::Decimal128(_, scale) => {
-            let decimal = |units: Option<i128>| Decimal::new(units.unwrap_or(0), scale.cast_unsigned());
-            let values = array.as_primitive::<Decimal128Type>().iter().map(decimal).collect::<Option<_>>()?;
-            Column::Decimal(Decimals::Any(values))
-        }
-        DataType::Date32 => {
-            Column::Date(array.as_primitive::<Date32Type>().values().iter().copied().map(i64::from).collect())
-        }
-        DataType::Timestamp(..) => {
-            Column::Timestamp(array.as_primitive_opt::<TimestampMicrosecondType>()?.values().to_vec())
-        }
-        DataType::Utf8 => Column::String(array.as_string::<i32>().iter().map(Option::unwrap_or_default).collect()),
-        _ => return None,
-    })
 }

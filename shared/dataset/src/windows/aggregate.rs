@@ -2,17 +2,14 @@
 //! before it has a value.
 
 use super::WindowError;
-use arrow_array::cast::AsArray;
-use arrow_array::types::{Date32Type, Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, ArrayRef, Int64Array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::{ArrowError, DataType};
 use foldhash::quality::RandomState;
-use quipu_calc::Decimal;
 use quipu_calc::reduce::{NumberedGroups, ReduceError};
-use quipu_calc::render::ResultColumn;
+use quipu_calc::render::{ResultColumn, column_of_array};
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Column, RowState, TextList, Texts, Values};
+use quipu_spec::block::{Column, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, Scalar};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -133,26 +130,7 @@ fn column_type(ty: &DataType) -> (ColumnType, ResultColumn) {
 
 /// Converts an Arrow array of a formula's results back to [`Values`].
 pub(super) fn values_of(array: &ArrayRef, first_row: u64) -> Values {
-    let column = match column_type(array.data_type()).0 {
-        ColumnType::Int => Column::Int(array.as_primitive::<Int64Type>().values().to_vec()),
-        ColumnType::Float => Column::Float(array.as_primitive::<Float64Type>().values().to_vec()),
-        ColumnType::Boolean => Column::Boolean(array.as_boolean().values().iter().collect()),
-        ColumnType::Date => {
-            Column::Date(array.as_primitive::<Date32Type>().values().iter().map(|days| i64::from(*days)).collect())
-        }
-        ColumnType::Timestamp => Column::Timestamp(array.as_primitive::<TimestampMicrosecondType>().values().to_vec()),
-        ColumnType::Decimal(scale) => {
-            let decimal = |units: &i128| Decimal::new(*units, scale.unwrap_or_default()).unwrap_or(Decimal::ZERO);
-            Column::Decimal(array.as_primitive::<Decimal128Type>().values().iter().map(decimal).collect())
-        }
-        ColumnType::String => {
-            let texts = array.as_string::<i32>();
-            let offsets = texts.value_offsets();
-            let mut list = TextList::with_capacity(texts.len(), (offsets[texts.len()] - offsets[0]) as usize);
-            texts.iter().for_each(|text| list.push(text.unwrap_or_default()));
-            Column::String(Texts::Plain(list))
-        }
-    };
+    let column = column_of_array(array).expect("a formula has this type");
     let mut states = vec![RowState::Valid; array.len()];
     if let Some(valid) = array.nulls() {
         (!valid.inner()).set_indices().for_each(|row| states[row] = RowState::Null);

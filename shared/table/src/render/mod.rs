@@ -10,6 +10,7 @@ mod batch;
 mod columnar;
 mod columns;
 mod compact;
+mod computed;
 mod copying;
 mod decimals;
 pub mod delimited;
@@ -29,6 +30,7 @@ pub use batch::{date_array, decimal_array, timestamp_array, type_of as arrow_typ
 pub use columnar::{ColumnarWriteError, ColumnarWriter, columnar_header, unit_rows};
 pub use columns::ColumnsRenderer;
 pub use compact::compacted;
+pub use computed::column_of_array;
 pub use copying::{CopyError, CopyingWriter};
 pub use ipc::IpcJoiner;
 pub use keyed::{KeyedWriter, keyed_header, keyed_schema, keyed_text};
