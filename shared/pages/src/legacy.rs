@@ -5,7 +5,9 @@ use super::schemas::shared_schema;
 use super::thrift::without_foreign_fields;
 use parquet::basic::{ColumnOrder, ConvertedType, SortOrder, Type};
 use parquet::errors::Result;
-use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, ParquetMetaDataOptions, ParquetMetaDataReader};
+use parquet::file::metadata::{
+    ColumnChunkMetaData, ParquetMetaData, ParquetMetaDataOptions, ParquetMetaDataReader, ParquetStatisticsPolicy,
+};
 use parquet::file::statistics::Statistics;
 
 /// The longest header of a dictionary page that parquet-mr wrote before 1.2.9.
@@ -13,8 +15,14 @@ const DICTIONARY_HEADER_BYTES_MAX: i64 = 100;
 
 /// Decodes a footer that has passed `check_footer`. `data_end` is the footer's offset in the file.
 pub fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
-    let options = shared_schema(footer).map(|schema| ParquetMetaDataOptions::new().with_schema(schema));
-    let metadata = ParquetMetaDataReader::decode_metadata_with_options(footer, options.as_ref()).or_else(|error| {
+    // No reader uses these statistics, and decoding them allocates for every column chunk.
+    let mut options = ParquetMetaDataOptions::new()
+        .with_encoding_stats_policy(ParquetStatisticsPolicy::SkipAll)
+        .with_size_stats_policy(ParquetStatisticsPolicy::SkipAll);
+    if let Some(schema) = shared_schema(footer) {
+        options.set_schema(schema);
+    }
+    let metadata = ParquetMetaDataReader::decode_metadata_with_options(footer, Some(&options)).or_else(|error| {
         without_foreign_fields(footer).map_or(Err(error), |footer| ParquetMetaDataReader::decode_metadata(&footer))
     })?;
     let has_short_chunks = metadata.file_metadata().created_by().is_some_and(omits_dictionary_headers);
