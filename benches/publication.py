@@ -1,79 +1,100 @@
-"""The CPU time that an S3 server spends on each way of writing a dataset's file.
+"""The floor of a write to an S3 store: the time to upload and publish files that are already computed.
 
-    python3 benches/publication.py http://127.0.0.1:9000/lake PID FILE
-
-The server runs on this machine as the process PID, and accepts anonymous requests. The objects hold the beginning of
-FILE, a table of at least 16 MiB.
+`scale.py direct --url` uses this module. The store is the one at AWS_ENDPOINT, as `scripts/with-store` sets it.
 """
 
-import statistics
-import sys
+import hashlib
+import hmac
+import json
+import os
 import time
 import urllib.request
 import uuid
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from urllib.parse import quote, urlsplit
 from xml.etree import ElementTree
 
-BUCKET, PID, FILE = sys.argv[1:]
-SIZES_MIB = [1, 5, 16]
-FILES = 4
-TURNS = 5
+# The floor is the best time among these numbers of concurrent requests.
+CONCURRENCIES = [4, 32]
 WEB = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
+# Uploads a body for a path `/BUCKET/KEY`, and returns the call that makes it visible there.
+Upload = Callable[[str, memoryview], Callable[[], object]]
 
-def send(method: str, target: str, body: bytes = b"", headers: dict[str, str] | None = None) -> tuple[bytes, str]:
-    """Returns the body and the ETag of the response."""
-    headers = {"Content-Type": "application/octet-stream", **(headers or {})}
-    with WEB.open(urllib.request.Request(BUCKET + target, body, headers, method=method), timeout=30) as response:
+
+def signed(method: str, path: str, query: str, headers: dict[str, str]) -> dict[str, str]:
+    """Adds an AWS Signature Version 4 to the headers. It omits the body, which neither side then has to hash."""
+    now, payload = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), "UNSIGNED-PAYLOAD"
+    host = urlsplit(os.environ["AWS_ENDPOINT"]).netloc
+    headers = dict(sorted({**headers, "host": host, "x-amz-date": now, "x-amz-content-sha256": payload}.items()))
+    names, scope = ";".join(headers), f"{now[:8]}/us-east-1/s3/aws4_request"
+    request = "\n".join([method, path, query, *map(":".join, headers.items()), "", names, payload])
+    message = "\n".join(["AWS4-HMAC-SHA256", now, scope, hashlib.sha256(request.encode()).hexdigest()])
+    digest = f"AWS4{os.environ['AWS_SECRET_ACCESS_KEY']}".encode()
+    for part in [*scope.split("/"), message]:
+        digest = hmac.digest(digest, part.encode(), "sha256")
+    fields = f"Credential={os.environ['AWS_ACCESS_KEY_ID']}/{scope}, SignedHeaders={names}, Signature={digest.hex()}"
+    return {**headers, "authorization": f"AWS4-HMAC-SHA256 {fields}"}
+
+
+def send(
+    method: str, path: str, query: str = "", body: bytes | memoryview = b"", source: str = ""
+) -> tuple[bytes, str]:
+    """Returns the body and the ETag of the response. `source` is the path of an object to copy."""
+    headers = {"content-type": "application/octet-stream"} | ({"x-amz-copy-source": source} if source else {})
+    url = f"{os.environ['AWS_ENDPOINT']}{path}?{query}".removesuffix("?")
+    request = urllib.request.Request(url, body, signed(method, path, query, headers), method=method)
+    with WEB.open(request, timeout=60) as response:
         return response.read(), response.headers.get("ETag", "")
 
 
-def delete(keys: list[str]) -> None:
-    objects = "".join(f"<Object><Key>{key}</Key></Object>" for key in keys)
-    send("POST", "?delete", f"<Delete>{objects}</Delete>".encode())
+def visible(path: str, body: memoryview) -> Callable[[], object]:
+    send("PUT", path, body=body)
+    return lambda: None
 
 
-def put(key: str, body: bytes) -> None:
-    send("PUT", f"/{key}", body)
+def copy(path: str, body: memoryview) -> Callable[[], object]:
+    send("PUT", f"{path}.staged", body=body)
+    return lambda: send("PUT", path, source=f"{path}.staged")
 
 
-def copy(key: str, body: bytes) -> None:
-    put(f"{key}.staged", body)
-    send("PUT", f"/{key}", headers={"x-amz-copy-source": f"{urlsplit(BUCKET).path}/{key}.staged"})
-
-
-def multipart(key: str, body: bytes) -> None:
-    created, _ = send("POST", f"/{key}?uploads")
-    upload = f"/{key}?uploadId=" + quote(ElementTree.fromstring(created).findtext("{*}UploadId", ""))
-    _, etag = send("PUT", f"{upload}&partNumber=1", body)
+def multipart(path: str, body: memoryview) -> Callable[[], object]:
+    created, _ = send("POST", path, "uploads=")
+    upload = "uploadId=" + quote(ElementTree.fromstring(created).findtext("{*}UploadId", ""), safe="")
+    _, etag = send("PUT", path, f"partNumber=1&{upload}", body)
     part = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
-    send("POST", upload, f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode())
+    return lambda: send("POST", path, upload, f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode())
 
 
-def server_ms() -> float:
-    # The clock id of a process, as clock_getcpuclockid(3) makes it.
-    return 1000 * time.clock_gettime(~int(PID) << 3 | 2)
+UPLOADS: list[Upload] = [visible, copy, multipart]
 
 
-def turn(body: bytes) -> list[float]:
-    """Returns the server's time per file for each way of writing."""
-    times = []
-    for write in [put, copy, multipart]:
-        keys, before = [f"publication/{uuid.uuid4()}" for _ in range(FILES)], server_ms()
-        with ThreadPoolExecutor(2) as pool:
-            list(pool.map(write, keys, [body] * FILES))
-        if write is copy:
-            delete([f"{key}.staged" for key in keys])
-        times.append((server_ms() - before) / FILES)
-        delete(keys)
-    return times
+def seconds(upload: Upload, prefix: str, bodies: list[memoryview], concurrency: int) -> float:
+    paths = [f"{prefix}{uuid.uuid4()}" for _ in bodies]
+    with ThreadPoolExecutor(concurrency) as pool:
+        begun = time.perf_counter()
+        publications = list(pool.map(upload, paths, bodies))
+        list(pool.map(lambda publish: publish(), publications))
+        elapsed = time.perf_counter() - begun
+    delete(paths + [f"{path}.staged" for path in paths if upload is copy])
+    return elapsed
 
 
-print("| file | put | put, copy, delete | create, part, complete |\n|---|---|---|---|")
-for size in SIZES_MIB:
-    with Path(FILE).open("rb") as table:
-        head = table.read(size << 20)
-    medians = map(statistics.median, zip(*(turn(head) for _ in range(TURNS)), strict=True))
-    print(f"| {size} MiB |", *(f"{median:.0f} ms |" for median in medians), flush=True)
+def files_of(dataset: str) -> dict[str, int]:
+    """Returns the path and the size of each file of the dataset at this URL."""
+    root = dataset.removeprefix("s3:/")
+    manifest = json.loads(send("GET", f"{root}_quipu/manifest.json")[0])
+    return {root + quote(file["path"]): file["bytes"] for run in manifest["runs"] for file in run["files"]}
+
+
+def delete(paths: Iterable[str]) -> None:
+    for path in paths:
+        send("DELETE", path)
+
+
+def floors(files: dict[str, int]) -> list[float]:
+    """Returns the floor of each of `UPLOADS` in seconds, for files of these sizes."""
+    content, bucket = memoryview(os.urandom(max(files.values()))), next(iter(files)).split("/")[1]
+    bodies = [content[:size] for size in files.values()]
+    return [min(seconds(upload, f"/{bucket}/floor/", bodies, count) for count in CONCURRENCIES) for upload in UPLOADS]

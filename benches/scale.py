@@ -30,6 +30,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import publication
+
 ROOT = Path(__file__).resolve().parents[1]
 START_TIMEOUT_S = 120
 # Below the ephemeral range, so that no other socket takes a port before its node binds it.
@@ -40,8 +42,9 @@ parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.R
 parser.add_argument("suite", choices=["cpu", "direct", "speedup", "groups", "sort", "windows", "fleet"])
 parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
 parser.add_argument("--baseline", type=Path, help="the binary that direct compares with")
-parser.add_argument("--url", help="a prefix in an object store, such as s3://lake/, to which direct writes")
+parser.add_argument("--url", help="a prefix in the store of scripts/with-store, to which direct writes")
 parser.add_argument("--overwrite", action="store_true", help="with --url, each job replaces the previous dataset")
+parser.add_argument("--floor", action="store_true", help="with --url, also time the store alone, against the baseline")
 parser.add_argument("--job", action="append", help="direct runs only this job; repeatable")
 parser.add_argument("--data", type=Path, default=ROOT / "target/bench-data", help="keeps the generated tables")
 parser.add_argument("--scale", type=int, default=1, help="the scale factor of TPC-H")
@@ -224,21 +227,27 @@ def direct() -> None:
         "groups": ["map", table, "--by", "l_orderkey", "--reduce", "sum(l_quantity)", "-O", "parquet"],
     }
 
-    def output(side: str) -> list[str]:
-        # `run` empties the directory. In an object store, each binary has its own datasets.
-        dataset = f"{args.url}{side}{'' if args.overwrite else time.time_ns()}/"
-        return ["-o", dataset if args.url else f"{OUT}/job/", "--overwrite"]
+    def turn(job: list[str], sides: dict[str, Cluster]) -> list[float]:
+        times = []
+        for side, own in sides.items():
+            # `run` empties the directory. In an object store, each binary has its own datasets.
+            dataset = f"{args.url}{side}{'' if args.overwrite else time.time_ns()}/" if args.url else f"{OUT}/job/"
+            times += run([*job, "-o", dataset, "--overwrite"], own, [])
+            files = publication.files_of(dataset) if args.url else {}
+            # A store in memory would otherwise grow only in our jobs, and give the baseline the pages that we freed.
+            publication.delete([] if args.overwrite else files)
+        return times + (publication.floors(files) if args.floor else [])
 
-    print("| job | baseline | this binary | median ratio |\n|---|---|---|---|")
+    columns = ["job", "baseline", "this binary", "median ratio"]
+    columns += [f"floor, {upload.__name__}" for upload in publication.UPLOADS if args.floor]
+    print(f"| {' | '.join(columns)} |\n{'|---' * len(columns)}|")
     with cluster(2, binary=args.baseline) as old, cluster(2) as new:
         for name in args.job or jobs:
-            sides = [("old", old), ("new", new)]
-            _, *turns = [
-                [run([*jobs[name], *output(side)], own, [])[0] for side, own in sides] for _ in range(args.turns + 1)
-            ]
-            before, after = map(statistics.median, zip(*turns, strict=True))
-            ratio = statistics.median(second / first for first, second in turns)
-            print(f"| {name} | {before:.2f} s | {after:.2f} s | {ratio:.2f} |", flush=True)
+            _, *turns = [turn(jobs[name], {"old": old, "new": new}) for _ in range(args.turns + 1)]
+            before, after, *_ = map(statistics.median, zip(*turns, strict=True))
+            ratios = zip(*([other / first for other in others] for first, *others in turns), strict=True)
+            cells = " | ".join(f"{statistics.median(ratio):.2f}" for ratio in ratios)
+            print(f"| {name} | {before:.2f} s | {after:.2f} s | {cells} |", flush=True)
 
 
 def speedup() -> None:
