@@ -5,7 +5,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Date32Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, downcast_integer_array, make_array};
 use arrow_row::{RowConverter, SortField};
-use arrow_schema::DataType;
+use arrow_schema::{DataType, Field};
 use arrow_select::take::take_record_batch;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
@@ -84,7 +84,10 @@ fn rows_by_partition(batch: &RecordBatch, keys: &[usize]) -> io::Result<BTreeMap
     groups.sort_unstable_by_key(|rows| rows[0]);
     let mut by_text = BTreeMap::<_, Vec<u32>>::new();
     for rows in groups {
-        let texts = columns.iter().map(|column| key_text(column, rows[0] as usize)).collect::<io::Result<_>>()?;
+        let text = |key: &usize| {
+            key_text(batch.column(*key), rows[0] as usize).ok_or_else(|| wrong_type(batch.schema_ref().field(*key)))
+        };
+        let texts = keys.iter().map(text).collect::<io::Result<_>>()?;
         by_text.entry(texts).or_default().extend(rows);
     }
     // A null and an empty string are different keys with the same text.
@@ -92,11 +95,20 @@ fn rows_by_partition(batch: &RecordBatch, keys: &[usize]) -> io::Result<BTreeMap
     Ok(by_text)
 }
 
-fn key_text(array: &dyn Array, row: usize) -> io::Result<Vec<u8>> {
+fn wrong_type(field: &Field) -> io::Error {
+    let (name, ty) = (field.name(), field.data_type());
+    io::Error::other(format!(
+        "--partition-by takes ints, strings, booleans and dates, but column {name:?} has the type {ty}; compute a key \
+         with --set, for example with date() or str()"
+    ))
+}
+
+/// Returns the text of a partition value, or `None` if its type cannot be one.
+fn key_text(array: &dyn Array, row: usize) -> Option<Vec<u8>> {
     if array.is_null(row) {
-        return Ok(Vec::new());
+        return Some(Vec::new());
     }
-    Ok(downcast_integer_array!(
+    Some(downcast_integer_array!(
         array => array.value(row).to_string().into_bytes(),
         DataType::Utf8 => array.as_string::<i32>().value(row).into(),
         DataType::LargeUtf8 => array.as_string::<i64>().value(row).into(),
@@ -108,7 +120,7 @@ fn key_text(array: &dyn Array, row: usize) -> io::Result<Vec<u8>> {
             write_plain(&mut text, &if is_date { Scalar::Date(days) } else { Scalar::Int(days) });
             text
         }
-        other => return Err(io::Error::other(format!("--partition-by takes ints, strings, booleans and dates, not {other}")))
+        _ => return None
     ))
 }
 
@@ -118,4 +130,11 @@ fn null_and_empty_string_share_a_partition_in_row_order() {
     let batch = RecordBatch::try_from_iter([("k", Arc::new(keys) as _)]).unwrap();
     let expected = [(vec![vec![]], vec![0, 2, 3]), (vec![b"a".to_vec()], vec![1, 4])];
     assert_eq!(rows_by_partition(&batch, &[0]).unwrap(), expected.into());
+}
+
+#[test]
+fn error_for_a_wrong_type_names_the_column() {
+    let keys = arrow_array::TimestampMicrosecondArray::from(vec![None, Some(1)]);
+    let batch = RecordBatch::try_from_iter([("at", Arc::new(keys) as _)]).unwrap();
+    assert!(rows_by_partition(&batch, &[0]).unwrap_err().to_string().contains("column \"at\" has the type Timestamp"));
 }
