@@ -28,6 +28,7 @@ ACROSS_ROWS = [
     "{price} - max({price})", "1.0 * cumsum({qty})", "coalesce(lag({price}, 1, {g}), 0.0)",
     "{price} - over(median({price}), {g})", "1.0 * over(count(*), {g}, {qty})", "1.0 * rank({price}:desc, {g})",
     "0.5 * dense_rank({qty})", "1.0 * row_number({g})", "fill_forward({price}, {g})",
+    '1.0 * len(coalesce(lag({g}, 1, {qty}), ""))',
 ]  # fmt: skip
 TERMS = {
     "--var": "k",
@@ -46,11 +47,12 @@ COLUMNS = ["{qty} > 3", 'if({qty} > 5, "many", "few")', MIXED_COLUMN, '{g} + "!"
 TABLE_COLUMNS = ["{day} + {qty}", "{amount} * 2", "if({paid}, {amount}, -{amount})", "{at}", "is_null({weight})"]
 TABLE_COLUMNS += [
     "eomonth({day}, {qty})", "from_unix_time(unix_time({at}) + 1)", "ceiling({amount}, 0.25) - rounddown({amount}, 1)",
-    'date_format({day}, "week %V of %G")',
+    'date_format({day}, "week %V of %G")', 'trunc({at}, "year")', 'part(str({day}), "-", -2)',
 ]  # fmt: skip
 AGGREGATES = [
     "sum({qty})", "mean({price})", "count({price})", "max({g})", "median({price})", "distinct({qty})", "first({g})",
     "stddev({qty})", "corr({price}, {qty})", "sum({price}) + count(*)", "skewness({price})", "kurtosis({qty})",
+    "stddev({price})", "corr({price}, 0.5 * {qty})",
 ]  # fmt: skip
 TAIL_AGGREGATES = ["shortfall({price}, 0.8)", "interval({price}, 0.5, low)"]
 TABLE_AGGREGATES = ["sum({amount})", "min({day})", "max({at})", "any({paid})", "distinct({code})", "last({code})"]
