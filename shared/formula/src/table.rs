@@ -1007,7 +1007,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "text: string, separator: string, number: int -> string",
         Lowering::Text(TextKernel::Part),
         FunctionBody::General(text::part),
-        "one field of the split text, counted from 1, or from -1 at the end; empty if missing",
+        "one field of the text, split and counted from the start (1) or from the end (-1); empty if missing",
         ("part(\"a/b/c\", \"/\", -1)", "\"c\""),
     )
     .fails(&[ArgumentOutOfRange])
