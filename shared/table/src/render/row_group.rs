@@ -47,9 +47,10 @@ impl RowGroupWriter {
         for ((column, field), array) in self.columns.iter_mut().zip(&self.fields).zip(batch.columns()) {
             match column {
                 FieldWriter::Decimals(decimals) => {
-                    let other_type = || ParquetError::General(format!("column {:?} has another type", field.name()));
-                    let array = array.as_primitive_opt().filter(|_| array.data_type() == field.data_type());
-                    decimals.write(array.ok_or_else(other_type)?)?;
+                    if array.data_type() != field.data_type() {
+                        return Err(ParquetError::General(format!("column {:?} has another type", field.name())));
+                    }
+                    decimals.write(array.as_primitive())?;
                 }
                 FieldWriter::Leaves(all) => {
                     all.iter_mut().zip(compute_leaves(field, array)?).try_for_each(|(own, leaf)| own.write(&leaf))?;
