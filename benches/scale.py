@@ -55,6 +55,8 @@ parser.add_argument("--upload", action="store_true")
 parser.add_argument("--download", action="store_true")
 parser.add_argument("--workers", type=int, default=100, help="of the fleet; 1,000 keep two cores busy for minutes")
 args = parser.parse_args()
+if args.floor and not args.url:
+    parser.error("--floor needs --url")
 DATA = args.data.resolve()
 OUT = DATA / "scale-out"
 
@@ -234,7 +236,7 @@ def direct() -> None:
             dataset = f"{args.url}{side}{'' if args.overwrite else time.time_ns()}/" if args.url else f"{OUT}/job/"
             times += run([*job, "-o", dataset, "--overwrite"], own, [])
             files = publication.files_of(dataset) if args.url else {}
-            # A store in memory would otherwise grow only in our jobs, and give the baseline the pages that we freed.
+            # The store keeps its objects in memory, so it would otherwise grow with every turn.
             publication.delete([] if args.overwrite else files)
         return times + (publication.floors(files) if args.floor else [])
 
