@@ -81,7 +81,7 @@ fn zigzag(value: i32) -> u64 {
     ((value << 1) ^ (value >> 31)).cast_unsigned().into()
 }
 
-fn write_varint(out: &mut Vec<u8>, mut number: u64) {
+pub(super) fn write_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
