@@ -15,6 +15,7 @@ use quipu_spec::ids::{NodeId, WorkerId};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::AbortHandle;
 
 /// How long a shard's completion may wait to be committed in a batch with others. On a replicated master, a commit
 /// costs several times as much as all other work for a shard. A new leader repeats at most this much work.
@@ -62,6 +63,8 @@ pub(super) struct Recorder {
     held_back: VecDeque<Completed>,
     /// Completions that wait to be committed together, each with the trace span of its lease.
     batch: Vec<(Box<RecordedShard>, Option<TraceSpan>)>,
+    /// The timer of the current batch. It ends with that batch, so that it cannot cut a later one short.
+    batch_timer: Option<AbortHandle>,
 }
 
 impl Recorder {
@@ -96,7 +99,7 @@ impl Recorder {
         if !may_wait || self.batch.len() >= BATCH_SHARDS_MAX {
             self.flush(ctx);
         } else if self.batch.len() == 1 {
-            ctx.myself.send_after(BATCH_DELAY, || DispatcherMessage::BatchDue);
+            self.batch_timer = Some(ctx.myself.send_after(BATCH_DELAY, || DispatcherMessage::BatchDue).abort_handle());
         }
     }
 
@@ -104,6 +107,9 @@ impl Recorder {
     pub(super) fn flush(&mut self, ctx: &Context) {
         if self.batch.is_empty() {
             return;
+        }
+        if let Some(timer) = self.batch_timer.take() {
+            timer.abort();
         }
         let (batch, dispatcher) = (std::mem::take(&mut self.batch), ctx.myself.clone());
         let commands: Vec<Command> =
