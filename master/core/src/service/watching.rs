@@ -63,9 +63,8 @@ impl WatchState {
                 continue;
             }
             changes.changed().await.ok()?;
-            if !changes.borrow().state.is_final() {
-                tokio::time::sleep(WATCH_PERIOD).await;
-            }
+            // Progress is throttled, but the job's end is reported at once.
+            drop(tokio::time::timeout(WATCH_PERIOD, changes.wait_for(|view| view.state.is_final())).await);
             let view = entry.timed(changes.borrow_and_update().clone());
             return Some(view);
         }

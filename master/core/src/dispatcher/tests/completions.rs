@@ -2,7 +2,8 @@
 
 use super::{Bench, results_of, sweep};
 use bytes::Bytes;
-use quipu_api::service::{Code, JobState};
+use futures_util::{FutureExt, StreamExt};
+use quipu_api::service::{Code, JobState, StatusService};
 use quipu_calc::reduce::{JobReducers, ReducerSet};
 use quipu_net::wire::{Payload, WorkerCommand};
 use quipu_spec::block::RowError;
@@ -19,6 +20,22 @@ async fn final_view_of_a_job_counts_its_last_shard_as_done() {
     worker.complete(lease, rows, Vec::new(), Payload::Inline(Bytes::from_static(b"0\n")));
     let view = views.wait_for(|view| view.state.is_final()).await.expect("the job ends").clone();
     assert_eq!((view.state, view.shards.done), (JobState::Succeeded, 1));
+}
+
+#[tokio::test]
+async fn throttled_watcher_sees_the_end_at_once() {
+    let bench = Bench::start(10, |kv| kv).await;
+    let job = bench.submit(sweep(1)).await;
+    let mut worker = bench.join(1, 1).await;
+    let (lease, _, rows, _) = worker.leased().await;
+    let mut watched = bench.master.watch(job).await.expect("watched");
+    assert_eq!(watched.by_ref().take(2).count().await, 2);
+    let entry = bench.jobs().get(job).expect("the job is served");
+    entry.update(|view| view.shards.queued += 1);
+    assert!(watched.next().now_or_never().is_none(), "progress is throttled");
+    worker.complete(lease, rows, Vec::new(), Payload::Inline(Bytes::from_static(b"0\n")));
+    entry.subscribe().wait_for(|view| view.state.is_final()).await.expect("the job ends");
+    assert_eq!(watched.next().now_or_never().flatten().map(|view| view.state), Some(JobState::Succeeded));
 }
 
 #[tokio::test]
