@@ -18,6 +18,8 @@ use tokio::time::sleep;
 
 /// Polling interval for the leadership, which is also checked on every change of the vote.
 pub(crate) const PERIOD: Duration = Duration::from_millis(100);
+/// Polling interval while this master leads. A poll then only detects a lost quorum or a hung disk, which take seconds.
+const LEADING_PERIOD: Duration = Duration::from_millis(300);
 /// Polling interval while there is no leader.
 const ELECTION_PERIOD: Duration = Duration::from_millis(10);
 
@@ -134,12 +136,17 @@ pub(crate) async fn follow(
         if let Some(stopped) = stopped {
             return stopped;
         }
+        let period = match now {
+            Lead::Unknown => ELECTION_PERIOD,
+            Lead::Elsewhere(_) => PERIOD,
+            Lead::Here { .. } => LEADING_PERIOD,
+        };
         tokio::select! {
             changed = role_changed(&mut roles, &mut role) => if changed.is_err() {
                 let stopped = metrics.borrow_watched().running_state.clone();
                 return stopped.map_or_else(|why| why.to_string(), |()| "the log has ended".into());
             },
-            () = sleep(if now == Lead::Unknown { ELECTION_PERIOD } else { PERIOD }) => {}
+            () = sleep(period) => {}
         }
     }
 }

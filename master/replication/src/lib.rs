@@ -16,6 +16,7 @@
 //! The meaning of commands belongs in `quipu-master-store`, not here.
 
 mod bootstrap;
+mod connection;
 mod directory;
 mod fitness;
 mod health;

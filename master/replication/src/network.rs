@@ -1,19 +1,20 @@
 //! The client side of replication: sends Raft messages as HTTP/2 requests. Snapshots use separate connections, so that
 //! votes and entries never wait for them.
 
+use super::connection::LogConnection;
 use super::directory::{Directory, read_entry};
+use crate::raft::commit_notices::without_needless_notices;
 use crate::raft::snapshot::{Outgoing, SnapshotData};
 use crate::raft::vitals::Vitals;
 use crate::raft::wire::{AppendReply, VoteMessage};
 use crate::raft::{LeaderId, LogMember, MemberConfig, MemberId, Types, Vote};
 use axum::body::{Body, to_bytes};
 use bytes::Bytes;
-use futures_util::stream;
-use hyper::client::conn::http2::{self, SendRequest};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, Stream};
 use hyper::{Request, StatusCode};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::RPCOption;
+use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
     VoteResponse,
@@ -39,8 +40,6 @@ pub const PROTOCOL: &[u8] = b"quipu-log/1";
 /// Maximum size of a message between masters. An entry may hold one large command, but any client request is smaller
 /// than this.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// HTTP/2 flow-control window of a stream, and of a connection.
-pub const WINDOW_BYTES: u32 = 4 << 20;
 /// Timeout for appending entries, which includes the follower's disk sync.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the log keeps the entries that follow a snapshot, so that the master that installed the snapshot can catch
@@ -88,14 +87,16 @@ quipu_spec::named!(LogCall {
 enum Purpose {
     /// Heartbeats. Only Raft opens this connection, so its task runs on Raft's runtime and waits for no other work.
     Heartbeats,
-    /// Entries, votes and other small requests.
+    /// Entries. Only Raft opens this connection too.
     Entries,
+    /// Votes, health reports and other small requests.
+    Control,
     States,
     Blobs,
 }
 
 /// The open connection to a master, if any. A task that is connecting holds the lock.
-type Slot = Arc<tokio::sync::Mutex<Option<SendRequest<Body>>>>;
+type Slot = Arc<tokio::sync::Mutex<Option<LogConnection>>>;
 
 /// The client for connections to the other masters.
 #[derive(Clone)]
@@ -112,11 +113,8 @@ impl LogNetwork {
     }
 
     fn peer(&self, member: MemberId, entry: Option<&BasicNode>, purpose: Purpose) -> LogPeer {
-        let mut slots = self.slots.lock();
-        let slot = Arc::clone(slots.entry((member, purpose)).or_default());
         let fallback = entry.and_then(read_entry).map(|(_, address)| address);
-        let (channel, directory, vitals) = (self.channel.clone(), self.directory.clone(), Arc::clone(&self.vitals));
-        LogPeer { channel, directory, vitals, member, fallback, slot, purpose }
+        LogPeer { network: self.clone(), member, fallback, purpose }
     }
 
     /// Returns a client for a member of this log, on the connection that suits `call`, which must not be a Raft
@@ -125,7 +123,7 @@ impl LogNetwork {
         let purpose = match call {
             LogCall::PutBlob | LogCall::GetBlob => Purpose::Blobs,
             // Health reports share the connection for votes, so that it is already open when an election begins.
-            _ => Purpose::Entries,
+            _ => Purpose::Control,
         };
         self.peer(member, log.members().membership().get_node(&member), purpose)
     }
@@ -162,27 +160,32 @@ impl RaftNetworkFactory<Types> for LogNetwork {
 /// A client for another master, over one connection.
 #[derive(Clone)]
 pub struct LogPeer {
-    channel: PeerChannel,
-    directory: Directory,
-    vitals: Arc<Vitals>,
+    network: LogNetwork,
     member: MemberId,
     /// The address in the Raft membership, used if gossip has none.
     fallback: Option<SocketAddr>,
-    slot: Slot,
     purpose: Purpose,
 }
 
 impl LogPeer {
+    fn slot(&self) -> Slot {
+        Arc::clone(self.network.slots.lock().entry((self.member, self.purpose)).or_default())
+    }
+
+    fn control(&self) -> Self {
+        Self { purpose: Purpose::Control, ..self.clone() }
+    }
+
     /// Returns the open connection, or opens a new one. Connecting continues even if the caller times out, so that the
     /// next heartbeat finds the connection open.
-    async fn connection(&self) -> io::Result<SendRequest<Body>> {
-        let mut slot = Arc::clone(&self.slot).lock_owned().await;
+    async fn connection(&self) -> io::Result<LogConnection> {
+        let mut slot = self.slot().lock_owned().await;
         if let Some(open) = slot.as_ref().filter(|open| !open.is_closed()) {
             return Ok(open.clone());
         }
-        let known = self.directory.get(self.member).map(|known| known.address);
+        let known = self.network.directory.get(self.member).map(|known| known.address);
         let address = known.or(self.fallback).ok_or_else(|| io::Error::other("its address is not known"))?;
-        let (channel, purpose) = (self.channel.clone(), self.purpose);
+        let (channel, purpose) = (self.network.channel.clone(), self.purpose);
         let dialed = tasks::spawn(async move {
             let opened = timeout(DIAL_TIMEOUT, dial(&channel, address, purpose)).await;
             let opened = opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
@@ -199,17 +202,17 @@ impl LogPeer {
     /// Sends a request, and returns the answer as a stream. Fails with [`io::ErrorKind::NotFound`] if the other master
     /// lacks the requested data.
     pub async fn stream(&self, call: LogCall, body: Body) -> io::Result<Body> {
-        let mut connection = self.connection().await?;
+        let connection = self.connection().await?;
         let uri = format!("https://masters/{:016x}/{}", self.member, call.name());
-        let request = Request::post(uri).body(body).map_err(io::Error::other)?;
-        let response = connection.send_request(request).await.map_err(io::Error::other)?;
-        let (status, answer) = (response.status(), Body::new(response.into_body()));
+        let request = Request::post(uri).body(()).map_err(io::Error::other)?;
+        let response = connection.send(request, body).await?;
+        let (status, answer) = (response.status(), response.into_body());
         let kind = match status {
             StatusCode::OK => return Ok(answer),
             // Another master has this address now. Drop the connection, so that the next request uses the member's
             // current address.
             StatusCode::MISDIRECTED_REQUEST => {
-                *self.slot.lock().await = None;
+                *self.slot().lock().await = None;
                 io::ErrorKind::Other
             }
             StatusCode::GONE => io::ErrorKind::NotFound,
@@ -241,27 +244,13 @@ impl LogPeer {
     }
 }
 
-async fn dial(channel: &PeerChannel, address: SocketAddr, purpose: Purpose) -> io::Result<SendRequest<Body>> {
+async fn dial(channel: &PeerChannel, address: SocketAddr, purpose: Purpose) -> io::Result<LogConnection> {
     let (stream, _) = channel.connect(address).await?;
     let ping_timeout = match purpose {
-        Purpose::Heartbeats | Purpose::Entries => PING_TIMEOUT,
+        Purpose::Heartbeats | Purpose::Entries | Purpose::Control => PING_TIMEOUT,
         Purpose::States | Purpose::Blobs => BULK_PING_TIMEOUT,
     };
-    let mut builder = http2::Builder::new(TokioExecutor::new());
-    builder
-        .timer(TokioTimer::new())
-        .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .keep_alive_interval(ping_timeout / 2)
-        .keep_alive_timeout(ping_timeout)
-        .keep_alive_while_idle(true);
-    let (requests, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    tasks::spawn(async move {
-        if let Err(error) = connection.await {
-            tracing::debug!(%address, %error, "connection to another master ended");
-        }
-    });
-    Ok(requests)
+    LogConnection::open(stream, ping_timeout).await
 }
 
 impl RaftNetworkV2<Types> for LogPeer {
@@ -273,7 +262,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         option: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
         // Send no heartbeats while this master's disk hangs, so that the other masters elect a leader whose disk works.
-        if self.vitals.is_disk_hung() {
+        if self.network.vitals.is_disk_hung() {
             return Err(RPCError::Unreachable(Unreachable::new(&io::Error::other("this master's disk hangs"))));
         }
         let time_limit = if request.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
@@ -281,12 +270,23 @@ impl RaftNetworkV2<Types> for LogPeer {
         reply.into_result(&request).map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        stream_append_sequential(self, without_needless_notices(requests), option)
+    }
+
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.send_rpc(LogCall::Vote, &VoteMessage::new(request), option.soft_ttl()).await
+        self.control().send_rpc(LogCall::Vote, &VoteMessage::new(request), option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -294,7 +294,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.send_rpc(LogCall::PreVote, &VoteMessage::new(request), option.soft_ttl()).await
+        self.control().send_rpc(LogCall::PreVote, &VoteMessage::new(request), option.soft_ttl()).await
     }
 
     async fn transfer_leader(
@@ -302,7 +302,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        self.send_rpc(LogCall::TransferLeader, &request, option.soft_ttl()).await
+        self.control().send_rpc(LogCall::TransferLeader, &request, option.soft_ttl()).await
     }
 
     /// Sends a snapshot without a timeout. Pings detect a dead receiver.

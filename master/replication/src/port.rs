@@ -1,8 +1,9 @@
 //! The server side of replication. It has its own port, thread and runtime, so that a heartbeat never waits for client
 //! work.
 
+use super::connection::WINDOW_BYTES;
 use super::members::{Candidate, Members};
-use super::network::{LogCall, MESSAGE_BYTES_MAX, WINDOW_BYTES};
+use super::network::{LogCall, MESSAGE_BYTES_MAX};
 use crate::raft::wire::{AppendReply, VoteMessage};
 use crate::raft::{LeaderId, MemberConfig, MemberId, Types, Vote};
 use axum::body::{Body, to_bytes};

@@ -13,6 +13,7 @@
 //!
 //! A log starts on one master, with that master's state ([`LogMember::found`]). All others start from a snapshot.
 
+pub(crate) mod commit_notices;
 mod log;
 mod machine;
 mod replicated;
@@ -120,6 +121,8 @@ fn config(election_ms: u64) -> Result<Arc<Config>, StoreError> {
     let config = Config {
         cluster_name: "quipu".into(),
         heartbeat_interval: election_ms * 20 / 100,
+        // A recent entry serves as a heartbeat. Both intervals together must be below the shorter timeout.
+        heartbeat_min_interval: Some(election_ms * 9 / 100),
         election_timeout_min: election_ms * 30 / 100,
         election_timeout_max: election_ms * 55 / 100,
         // A master that returns from a partition must not disturb the leader.

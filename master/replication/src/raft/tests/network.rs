@@ -2,13 +2,16 @@
 //! directions.
 
 use super::SharedRng;
+use crate::raft::commit_notices::without_needless_notices;
 use crate::raft::machine::Machine;
 use crate::raft::snapshot::{Outgoing, SnapshotData, receive};
 use crate::raft::wire::{AppendReply, VoteMessage};
 use crate::raft::{LeaderId, LogTypes, MemberConfig, MemberId, Vote};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{BoxStream, Stream};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::RPCOption;
+use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
     VoteResponse,
@@ -183,6 +186,17 @@ impl<C: LogTypes> RaftNetworkV2<C> for Network<C> {
             AppendReply::new(result).into_result(&request).map_err(|error| error.to_string())
         })
         .await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<C>, RPCError<C>>>, RPCError<C>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
+    {
+        stream_append_sequential(self, without_needless_notices(requests), option)
     }
 
     async fn vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
