@@ -29,7 +29,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// The number of copies of a shard's rows in memory at once: the buffered rows, the encoded file, and the request body.
+/// The most copies of a shard's rows in memory at once: the buffered rows, their encoding, and the finished file.
 const ROW_COPIES: u64 = 3;
 /// The number of hexadecimal digits of a file's digest in its name.
 const DIGEST_DIGITS: usize = 12;
@@ -116,19 +116,26 @@ pub(crate) fn write_rows(
         codec: sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy),
     };
     let (mut written, mut failure) = (ShardFiles { estimates, ..ShardFiles::default() }, None);
-    let split = splitter.split_buffer(header.chain(rows), &mut |dirs, bytes, rows| {
+    let split = splitter.split_shared(header.chain(rows), &mut |dirs, file, rows| {
         if rows == 0 {
             return Ok(());
         }
-        let file = enums.conform_on_worker(bytes, spec, sink, files.storage).map_err(|error| {
+        let changed = enums.conform_on_worker(&file, spec, sink, files.storage).map_err(|error| {
             failure = Some(AttemptFailure::from(error));
             io::ErrorKind::Other
         })?;
-        let bytes: &[u8] = &file;
-        if spec.format == RowFormat::Parquet && written.files.is_empty() {
-            written.types = types_of(bytes)?;
+        let file = changed.map_or(file, |changed| vec![changed.into()]);
+        if spec.format == RowFormat::Parquet
+            && written.files.is_empty()
+            && let Some(footer) = file.last()
+        {
+            written.types = types_of(footer)?;
         }
-        let blake3 = blake3::hash(bytes).to_string();
+        let mut hasher = blake3::Hasher::new();
+        for segment in &file {
+            hasher.update(segment);
+        }
+        let blake3 = hasher.finalize().to_string();
         let number = written.files.len() as u64;
         let (position, number) = (position + number / POSITION_FILES, number % POSITION_FILES);
         let suffix = format!("{position:016x}-{number:04}-{}", &blake3[..DIGEST_DIGITS]);
@@ -137,12 +144,17 @@ pub(crate) fn write_rows(
             // Use a staging path only if a worker commits. A client that commits the job itself expects the final
             // paths.
             let stored = if spec.worker_commits() { staged_path(&path) } else { path.clone() };
-            failure = files.put(&stored, bytes).err();
+            failure = files.put(&stored, file).err();
         }
-        written.files.push(DatasetFile { path, rows, bytes: bytes.len() as u64, blake3 });
+        written.files.push(DatasetFile { path, rows, bytes: hasher.count(), blake3 });
         if failure.is_some() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
     });
     split.map_err(|error| failure.unwrap_or_else(|| bad_rows(error)))?;
+    // One of several files may keep all of `rows` in memory, but the limit on uploads counts only its own size. Such
+    // uploads must end while the rows are charged.
+    if spec.format == RowFormat::Parquet && !is_decoded && written.files.len() > 1 {
+        files.uploads.finish().map_err(upload_failure)?;
+    }
     let mut line = serde_json::to_vec(&written).map_err(|error| bad_rows(error.into()))?;
     line.push(b'\n');
     Ok(line.into())
@@ -175,7 +187,7 @@ impl<'a> ShardWriter<'a> {
     }
 
     /// Writes a file by its path in the dataset. The file may be invisible until [`Self::sync`].
-    pub(crate) fn put(&mut self, path: &str, bytes: &[u8]) -> Result<(), AttemptFailure> {
+    pub(crate) fn put(&mut self, path: &str, segments: Vec<Bytes>) -> Result<(), AttemptFailure> {
         let Self { sink, storage, .. } = *self;
         self.check_cancelled()?;
         self.has_written = true;
@@ -183,7 +195,7 @@ impl<'a> ShardWriter<'a> {
         if is_url(&whole) {
             let allowed = storage.stores.outputs.check(&whole, OUTPUT_URLS);
             allowed.map_err(|error| final_failure(Code::UrlNotAllowed, error.to_string()))?;
-            return self.uploads.push(&whole, bytes).map_err(upload_failure);
+            return self.uploads.push(&whole, segments).map_err(upload_failure);
         }
         if self.staged.len() == STAGED_FILES_MAX {
             self.sync()?;
@@ -192,7 +204,7 @@ impl<'a> ShardWriter<'a> {
         self.staged.last().into_iter().for_each(StagedFile::release_pages);
         let temporary =
             format!("{}{}", sink.dataset.folder, private_path(&sink.dataset.run, &format!("{}.tmp", Uuid::new_v4())));
-        let staged = storage.output_folders.stage(whole.as_ref(), temporary.as_ref(), bytes);
+        let staged = storage.output_folders.stage(whole.as_ref(), temporary.as_ref(), &segments);
         self.staged.push(staged.map_err(|error| write_failure(sink, error))?);
         Ok(())
     }

@@ -133,7 +133,7 @@ pub(crate) fn write_run(
     let was_lost = Stage::from_id(task.lease.job) == Some(Stage::Rows);
     if was_lost || !exchange.is_reachable() || hold().is_err() {
         let mut files = ShardWriter::new(task, sink, storage, reader.memory);
-        files.put(&sink::run_path(sink, &summary.file), &bytes)?;
+        files.put(&sink::run_path(sink, &summary.file), vec![bytes.clone()])?;
         files.sync()?;
         let written = bytes.len() as u64;
         task.run_bytes.add(RunBytes { written, spilled: written, ..RunBytes::default() });

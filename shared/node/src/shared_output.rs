@@ -74,7 +74,7 @@ impl SharedDirs {
     /// Writes a file atomically and durably, and creates missing directories. Both paths are absolute, and `temporary`
     /// is a unique name on the same file system as `path`.
     pub fn write(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<(), SharedFileError> {
-        let staged = self.write_temporary(path, temporary, bytes)?;
+        let staged = self.write_temporary(path, temporary, &[bytes])?;
         self.in_root(path, |root| {
             staged.file.sync_all()?;
             root.rename(temporary, path)?;
@@ -82,20 +82,30 @@ impl SharedDirs {
         })
     }
 
-    /// Writes `bytes` to `temporary` like [`Self::write`], but does not sync or rename the file. The kernel writes the
+    /// Writes `segments` to `temporary` like [`Self::write`], but does not sync or rename the file. The kernel writes the
     /// data to disk in the background.
-    pub fn stage(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<StagedFile<'_>, SharedFileError> {
-        self.write_temporary(path, temporary, bytes).inspect(StagedFile::release_pages)
+    pub fn stage(
+        &self,
+        path: &Path,
+        temporary: &Path,
+        segments: &[impl AsRef<[u8]>],
+    ) -> Result<StagedFile<'_>, SharedFileError> {
+        self.write_temporary(path, temporary, segments).inspect(StagedFile::release_pages)
     }
 
-    fn write_temporary(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<StagedFile<'_>, SharedFileError> {
+    fn write_temporary(
+        &self,
+        path: &Path,
+        temporary: &Path,
+        segments: &[impl AsRef<[u8]>],
+    ) -> Result<StagedFile<'_>, SharedFileError> {
         self.in_root(path, |root| {
             let (directory, _) = root.parent_of(root.within(path)?)?;
             let (staging, name) = root.parent_of(root.within(temporary)?)?;
             let file = open_in(&staging, name, OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL)?;
             let mut staged = StagedFile { dirs: self, file, path: path.into(), temporary: temporary.into() };
             root.inherit(&staged.file, &directory, FILE_BITS)?;
-            staged.file.write_all(bytes)?;
+            segments.iter().try_for_each(|segment| staged.file.write_all(segment.as_ref()))?;
             Ok(staged)
         })
     }
@@ -280,7 +290,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (dirs, at) = (SharedDirs::Any, |name| root.path().join(name));
         let staged = [("a", "1"), ("b", "2"), ("c", "3")]
-            .map(|(name, temporary)| dirs.stage(&at(name), &at(temporary), name.as_bytes()).unwrap());
+            .map(|(name, temporary)| dirs.stage(&at(name), &at(temporary), &[name]).unwrap());
         assert!(!at("a").exists());
         StagedFile::commit_all(&staged[..2]).unwrap();
         drop(staged);
@@ -292,7 +302,7 @@ mod tests {
     fn commit_does_not_recreate_a_removed_output_directory() {
         let root = tempfile::tempdir().unwrap();
         let (dirs, output) = (SharedDirs::Any, root.path().join("out"));
-        let staged = dirs.stage(&output.join("a"), &output.join("_staging/1"), b"x").unwrap();
+        let staged = dirs.stage(&output.join("a"), &output.join("_staging/1"), &[b"x"]).unwrap();
         fs::remove_dir_all(&output).unwrap();
         assert!(StagedFile::commit_all(&[staged]).is_err());
         assert!(!output.exists());

@@ -13,7 +13,7 @@ use quipu_calc::render::ParquetJoiner;
 use quipu_calc::table::columnar::{enums_as_bytes, same_name};
 use quipu_spec::dataset::{CommitMode, DatasetSink};
 use quipu_spec::job::{JobSpec, RowFormat};
-use std::borrow::Cow;
+use std::borrow::Borrow;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::OnceLock;
@@ -31,37 +31,39 @@ pub struct EnumColumns {
 
 impl EnumColumns {
     /// Returns `file`, which a worker produced for the job `spec`, with its `ENUM` columns changed to match the
-    /// dataset. This method blocks.
+    /// dataset, or `None` if they already match. `file` is in segments, the last of which has the whole footer.
+    /// This method blocks.
     ///
     /// # Errors
     /// If the manifest cannot be read, or the file is damaged.
-    pub fn conform_on_worker<'a>(
+    pub fn conform_on_worker(
         &self,
-        file: &'a [u8],
+        file: &[impl Borrow<[u8]>],
         spec: &JobSpec,
         sink: &DatasetSink,
         storage: &SharedStorage,
-    ) -> Result<Cow<'a, [u8]>, DatasetError> {
+    ) -> Result<Option<Vec<u8>>, DatasetError> {
         // A job that verifies an earlier job has no `commit`. It must reproduce the earlier run's files, so it uses
         // only that run's types.
         let mode = spec.commit.map(|commit| commit.mode);
         if spec.format != RowFormat::Parquet || mode.is_some_and(|mode| !keeps_rows(mode)) {
-            return Ok(Cow::Borrowed(file));
+            return Ok(None);
         }
         let run = mode.is_none().then_some(sink.run.as_str());
         self.conform(file, || stored_types(&DatasetDir::for_worker(sink, storage)?, run))
     }
 
     /// Returns the Parquet file, with each `ENUM` column changed to bytes if the dataset stores that column as bytes.
-    pub(super) fn conform<'a>(
+    /// Returns `None` if no column changes.
+    pub(super) fn conform(
         &self,
-        file: &'a [u8],
+        file: &[impl Borrow<[u8]>],
         read_types: impl FnOnce() -> Result<StoredTypes, DatasetError>,
-    ) -> Result<Cow<'a, [u8]>, DatasetError> {
+    ) -> Result<Option<Vec<u8>>, DatasetError> {
         let damaged = |error: io::Error| DatasetError::data(error.to_string());
-        let schema = schema_of(file).map_err(damaged)?;
+        let schema = schema_of(file.last().map_or(&[], Borrow::borrow)).map_err(damaged)?;
         if schema.fields().iter().all(|column| enums_as_bytes(column).data_type() == column.data_type()) {
-            return Ok(Cow::Borrowed(file));
+            return Ok(None);
         }
         let stored = match self.stored.get() {
             Some(stored) => stored,
@@ -72,10 +74,10 @@ impl EnumColumns {
         };
         let columns: Vec<FieldRef> = schema.fields().iter().map(|column| as_stored(column, stored)).collect();
         if columns.iter().eq(schema.fields().iter()) {
-            return Ok(Cow::Borrowed(file));
+            return Ok(None);
         }
         let schema = Schema::new_with_metadata(columns, schema.metadata().clone());
-        ParquetJoiner::relabel(file, &schema).map(Cow::Owned).map_err(damaged)
+        ParquetJoiner::relabel(&file.concat().into(), &schema).map(Some).map_err(damaged)
     }
 }
 

@@ -33,7 +33,6 @@ use quipu_spec::dataset::{CommitMode, DatasetFile, DatasetRead, FILE_ROWS};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat};
 use split::{Splitter, column_types, file_name, read_header, types_of};
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -347,14 +346,14 @@ impl DatasetWriter {
         let upload_error = |FailedUpload { url, error }| DatasetError::object(&url, error);
         let split = self.splitter.split(results, &mut |dirs, bytes, rows| {
             let file = if extends_parquet {
-                enum_columns.conform(bytes, || enums::stored_types(&self.dir, None)).map_err(|error| {
+                enum_columns.conform(&[bytes], || enums::stored_types(&self.dir, None)).map_err(|error| {
                     failure = Some(error);
                     io::ErrorKind::Other
                 })?
             } else {
-                Cow::Borrowed(bytes)
+                None
             };
-            let bytes: &[u8] = &file;
+            let bytes = file.as_deref().unwrap_or(bytes);
             let position = format!("{:08}", self.run.files.len());
             let path = format!("{dirs}{}", file_name(&self.run.id, &position, self.splitter.format));
             if self.splitter.format == RowFormat::Parquet && self.run.files.is_empty() {
@@ -362,7 +361,7 @@ impl DatasetWriter {
             }
             let staged = staged_path(&path);
             failure = if is_url(&self.dir.root) {
-                uploads.push(&self.dir.at(&staged), bytes).err().map(upload_error)
+                uploads.push_copy(&self.dir.at(&staged), bytes).err().map(upload_error)
             } else {
                 self.dir.put(&staged, bytes, &self.run.id).err()
             };

@@ -31,6 +31,21 @@ const READ_AHEAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// A callback that receives each finished file: its partition directories (each with a trailing slash), its bytes and
 /// its row count.
 pub type FileSink<'s> = &'s mut dyn FnMut(&str, &[u8], u64) -> io::Result<()>;
+/// Like [`FileSink`], but takes ownership of the file, as consecutive segments. The last has the whole Parquet footer.
+pub type SegmentSink<'s> = &'s mut dyn FnMut(&str, Vec<Bytes>, u64) -> io::Result<()>;
+
+/// Frees the spare capacity of `file`, which the limit on uploads would not count.
+fn one_segment(file: Vec<u8>) -> Vec<Bytes> {
+    vec![file.into_boxed_slice().into()]
+}
+
+fn contiguous(sink: FileSink<'_>) -> impl FnMut(&str, Vec<Bytes>, u64) -> io::Result<()> {
+    move |dirs, segments, rows| {
+        let file = if let [whole] = &segments[..] { whole.clone() } else { segments.concat().into() };
+        drop(segments);
+        sink(dirs, &file, rows)
+    }
+}
 
 /// Splits the results of a job into files.
 pub struct Splitter {
@@ -68,7 +83,11 @@ impl<T> HeldRows<T> {
 impl Splitter {
     /// Reads `results` to their end, and passes each file to `sink`. Partitioned Parquet is decoded and encoded on
     /// several threads, which changes neither the files nor their order.
-    pub fn split(&self, mut results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
+    pub fn split(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
+        self.split_stream(results, &mut contiguous(sink))
+    }
+
+    fn split_stream(&self, mut results: impl BufRead, sink: SegmentSink<'_>) -> io::Result<()> {
         match self.format {
             RowFormat::Csv => self.split_csv(results, sink),
             RowFormat::Parquet => {
@@ -80,11 +99,16 @@ impl Splitter {
 
     /// Like [`Self::split`], for results that are already in memory. Parquet row groups are sliced from the buffer
     /// without copying, and text that makes one file is not parsed into fields. All work is done on the calling thread.
-    pub fn split_buffer(&self, mut results: impl Buf, sink: FileSink<'_>) -> io::Result<()> {
+    pub fn split_buffer(&self, results: impl Buf, sink: FileSink<'_>) -> io::Result<()> {
+        self.split_shared(results, &mut contiguous(sink))
+    }
+
+    /// Like [`Self::split_buffer`], but files of unpartitioned Parquet share the memory of `results`.
+    pub fn split_shared(&self, mut results: impl Buf, sink: SegmentSink<'_>) -> io::Result<()> {
         if self.format != RowFormat::Parquet {
             return match self.as_one_file(&results) {
-                Some(file) => sink("", &file.bytes, file.rows),
-                None => self.split(results.reader(), sink),
+                Some(file) => sink("", one_segment(file.bytes), file.rows),
+                None => self.split_stream(results.reader(), sink),
             };
         }
         let mut groups = || {
@@ -116,10 +140,10 @@ impl Splitter {
     fn write_files<T: Send>(
         &self,
         mut next: impl FnMut(&mut HeldRows<T>) -> io::Result<bool>,
-        encode: impl Fn(Vec<T>) -> io::Result<Vec<u8>> + Sync,
+        encode: impl Fn(Vec<T>) -> io::Result<Vec<Bytes>> + Sync,
         threads: usize,
         empty: &[u8],
-        sink: FileSink<'_>,
+        sink: SegmentSink<'_>,
     ) -> io::Result<()> {
         let (mut goes_on, mut has_rows) = (true, false);
         while goes_on {
@@ -137,10 +161,10 @@ impl Splitter {
                 Vec::from_iter(held.partitions),
                 threads,
                 &|(dirs, (items, rows))| (dirs, encode(items), rows),
-                &mut |(dirs, file, rows)| sink(&dirs, &file?, rows),
+                &mut |(dirs, file, rows)| sink(&dirs, file?, rows),
             )?;
         }
-        if has_rows || empty.is_empty() { Ok(()) } else { sink("", empty, 0) }
+        if has_rows || empty.is_empty() { Ok(()) } else { sink("", one_segment(empty.to_vec()), 0) }
     }
 
     fn dirs<V: AsRef<[u8]>>(&self, values: impl IntoIterator<Item = V>) -> String {
@@ -175,7 +199,7 @@ impl Splitter {
         }
     }
 
-    fn split_csv(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
+    fn split_csv(&self, results: impl BufRead, sink: SegmentSink<'_>) -> io::Result<()> {
         let mut reader = csv::ReaderBuilder::new().delimiter(self.delimiter).from_reader(results);
         let names = reader.headers()?.clone();
         let (keys, others) = self.column_indices(&names.iter().collect::<Vec<_>>())?;
@@ -192,10 +216,10 @@ impl Splitter {
             Ok(is_row)
         };
         let empty = line(names.as_byte_record(), &Vec::from_iter(0..names.len()));
-        self.write_files(next, |rows| Ok([&header[..], &rows].concat()), 1, &empty, sink)
+        self.write_files(next, |rows| Ok(one_segment([&header[..], &rows].concat())), 1, &empty, sink)
     }
 
-    fn split_json(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
+    fn split_json(&self, results: impl BufRead, sink: SegmentSink<'_>) -> io::Result<()> {
         let (mut lines, mut seen) = (results.split(b'\n'), vec![false; self.partition_by.len()]);
         let mut has_rows = false;
         let next = |held: &mut HeldRows<u8>| {
@@ -220,7 +244,7 @@ impl Splitter {
             has_rows = true;
             Ok(true)
         };
-        self.write_files(next, Ok, 1, &[], sink)?;
+        self.write_files(next, |rows| Ok(one_segment(rows)), 1, &[], sink)?;
         match self.partition_by.iter().zip(seen).find(|(_, seen)| has_rows && !seen) {
             Some((name, _)) => Err(io::Error::other(format!("--partition-by: the output has no column {name}"))),
             None => Ok(()),
@@ -231,10 +255,10 @@ impl Splitter {
         &self,
         groups: &mut dyn FnMut() -> io::Result<Option<Bytes>>,
         threads: usize,
-        sink: FileSink<'_>,
+        sink: SegmentSink<'_>,
     ) -> io::Result<()> {
         let header = groups()?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let empty = ParquetJoiner::join(&header, &[], self.codec)?;
+        let empty = ParquetJoiner::join(&header, &[], self.codec)?.concat();
         if self.partition_by.is_empty() {
             // Without partitions, copy the row groups exactly as the workers encoded them.
             let next = |held: &mut HeldRows<Bytes>| {
@@ -274,7 +298,7 @@ impl Splitter {
         };
         let encode = |parts: Vec<PartitionRows>| {
             let batches = parts.into_iter().map(PartitionRows::into_batch).collect::<io::Result<Vec<_>>>()?;
-            ParquetJoiner::file_of(&batches, schema.metadata(), self.codec)
+            ParquetJoiner::file_of(&batches, schema.metadata(), self.codec).map(one_segment)
         };
         self.write_files(next, encode, threads, &empty, sink)
     }
@@ -409,7 +433,7 @@ mod tests {
         let splitter =
             Splitter { format: RowFormat::Parquet, delimiter: b',', partition_by, file_rows, codec: Codec::Snappy };
         let mut groups = [Ok(file(&[batch(0, false).slice(0, 0)]))].into_iter().chain(groups);
-        splitter.split_parquet(&mut || groups.next().transpose(), threads, sink)
+        splitter.split_parquet(&mut || groups.next().transpose(), threads, &mut contiguous(sink))
     }
 
     #[test]

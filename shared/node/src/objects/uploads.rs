@@ -1,6 +1,7 @@
 //! Uploads objects in the background, so that a writer computes its next file while the store receives earlier ones.
 
 use super::{ObjectError, ObjectStores, PendingResponse};
+use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,12 +31,24 @@ impl UploadQueue {
         Self { stores: Arc::clone(stores), bytes_max, pending: VecDeque::new() }
     }
 
-    /// Starts to upload a copy of `bytes`. The object exists after [`Self::finish`].
+    /// Starts to upload the concatenation of `segments`. The object exists after [`Self::finish`].
     ///
     /// # Errors
     /// If this upload or an earlier one has failed.
-    pub fn push(&mut self, url: &str, bytes: &[u8]) -> Result<(), FailedUpload> {
-        let started = self.stores.start_put(url, bytes);
+    pub fn push(&mut self, url: &str, segments: Vec<Bytes>) -> Result<(), FailedUpload> {
+        self.enqueue(url, self.stores.start_put(url, segments))
+    }
+
+    /// Like [`Self::push`], but copies `bytes` if the upload outlasts the call.
+    pub fn push_copy(&mut self, url: &str, bytes: &[u8]) -> Result<(), FailedUpload> {
+        self.enqueue(url, self.stores.start_put_copy(url, bytes))
+    }
+
+    fn enqueue(
+        &mut self,
+        url: &str,
+        started: Result<Option<PendingResponse<()>>, ObjectError>,
+    ) -> Result<(), FailedUpload> {
         self.pending.extend(started.map_err(|error| FailedUpload { url: url.to_owned(), error })?);
         self.wait_while(|queue| {
             queue.pending.len() >= UPLOADS_MAX || queue.stores.uploading_bytes.load(Ordering::Relaxed) > queue.bytes_max

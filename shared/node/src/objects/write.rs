@@ -1,10 +1,11 @@
 //! Writes objects, with single requests, multipart uploads and conditional writes.
 
 use super::{Client, ObjectError, ObjectStores, ObjectUrl, PendingResponse, wait};
+use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,6 +37,18 @@ pub struct StagedObject {
     whole: Vec<u8>,
 }
 
+/// Reads the concatenation of its segments.
+struct SegmentReader(VecDeque<Bytes>);
+
+impl Read for SegmentReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.0.front().is_some_and(Bytes::is_empty) {
+            self.0.pop_front();
+        }
+        self.0.front_mut().map_or(Ok(0), |segment| segment.reader().read(buffer))
+    }
+}
+
 impl ObjectStores {
     /// Uploads all of `source` without publishing it, with one part in memory at a time.
     pub fn stage(self: &Arc<Self>, url: &str, mut source: impl Read) -> io::Result<StagedObject> {
@@ -59,25 +72,42 @@ impl ObjectStores {
     /// Writes an object from memory. Up to `WHOLE_BYTES_MAX` it is sent in one request, which leaves no orphaned
     /// multipart upload if this process dies.
     pub fn put(self: &Arc<Self>, url: &str, bytes: &[u8]) -> io::Result<()> {
-        Ok(self.start_put(url, bytes)?.map_or(Ok(()), PendingResponse::wait)?)
+        Ok(self.start_put_copy(url, bytes)?.map_or(Ok(()), PendingResponse::wait)?)
     }
 
     /// Starts [`Self::put`]. Returns `None` if the object is already written.
-    pub(super) fn start_put(
+    pub(super) fn start_put_copy(
         self: &Arc<Self>,
         url: &str,
         bytes: &[u8],
     ) -> Result<Option<PendingResponse<()>>, ObjectError> {
         if bytes.len() > WHOLE_BYTES_MAX {
-            let cause =
-                |error: io::Error| error.downcast().unwrap_or_else(|other| ObjectError::Unavailable(other.to_string()));
-            return self.stage(url, bytes).map_err(cause)?.finish().map(|()| None);
+            return self.put_in_parts(url, bytes).map(|()| None);
+        }
+        self.start_put(url, vec![Bytes::copy_from_slice(bytes)])
+    }
+
+    fn put_in_parts(self: &Arc<Self>, url: &str, source: impl Read) -> Result<(), ObjectError> {
+        let cause =
+            |error: io::Error| error.downcast().unwrap_or_else(|other| ObjectError::Unavailable(other.to_string()));
+        self.stage(url, source).map_err(cause)?.finish()
+    }
+
+    /// Like [`Self::start_put_copy`], for an object that consists of `segments`. A single request does not copy them.
+    pub(super) fn start_put(
+        self: &Arc<Self>,
+        url: &str,
+        segments: Vec<Bytes>,
+    ) -> Result<Option<PendingResponse<()>>, ObjectError> {
+        let len = segments.iter().map(Bytes::len).sum();
+        if len > WHOLE_BYTES_MAX {
+            return self.put_in_parts(url, SegmentReader(segments.into())).map(|()| None);
         }
         let parsed = ObjectUrl::parse(url)?;
         let Client { store, unsigned, .. } = self.client(&parsed)?;
-        let unsigned = unsigned.filter(|unsigned| unsigned.takes(bytes.len()));
+        let unsigned = unsigned.filter(|unsigned| unsigned.takes(len));
         let is_first_unsigned = unsigned.as_ref().is_some_and(|unsigned| unsigned.is_untried());
-        let (payload, len) = (PutPayload::from(bytes.to_vec()), bytes.len() as u64);
+        let (payload, len) = (PutPayload::from_iter(segments), len as u64);
         let uploading_bytes = Arc::clone(&self.uploading_bytes);
         uploading_bytes.fetch_add(len, Ordering::Relaxed);
         let response = PendingResponse::new(url, async move {
@@ -232,6 +262,14 @@ mod tests {
     #[test]
     fn upload_parts_have_equal_size_if_the_store_requires_it() {
         assert!((0..10_000).all(|number| part_bytes(number, true) == part_bytes(0, true)));
+    }
+
+    #[test]
+    fn segments_are_read_in_order_past_empty_ones() {
+        let segments = [0, 3, 0, 0, 20_000, 1, 0].map(|len| Bytes::from_iter((0..len).map(|at: u32| at as u8)));
+        let mut read = Vec::new();
+        SegmentReader(segments.clone().into()).read_to_end(&mut read).unwrap();
+        assert_eq!(read, segments.concat());
     }
 
     #[test]

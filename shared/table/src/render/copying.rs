@@ -1,7 +1,8 @@
 //! Writes Parquet row groups in which some column chunks are copied from the input file, and the others are newly
 //! encoded.
 
-use super::parquet::{append_chunk, end_part, properties};
+use super::footer::{FooterWriter, MAGIC};
+use super::parquet::{copied_chunk, end_part, properties};
 use super::row_group::RowGroupWriter;
 use super::{OutputColumns, parquet::begin_part};
 use crate::TableError;
@@ -10,12 +11,10 @@ use arrow_schema::Schema;
 use bytes::Bytes;
 use parquet::arrow::add_encoded_arrow_schema_to_metadata;
 use parquet::errors::ParquetError;
-use parquet::file::writer::SerializedFileWriter;
 use quipu_columnar::{ChunkCopy, Codec, parquet_schemas};
 use quipu_spec::block::Values;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
 
 /// Why a row group could not be written.
 #[derive(Debug, thiserror::Error)]
@@ -110,8 +109,8 @@ impl CopyingWriter {
         let mut properties = properties(Codec::Snappy);
         add_encoded_arrow_schema_to_metadata(&Schema::new(types.fields), &mut properties);
         let start = begin_part(out);
-        let mut file = SerializedFileWriter::new(&mut *out, leaves.root_schema_ptr(), Arc::new(properties))?;
-        let mut written = file.next_row_group()?;
+        out.extend_from_slice(MAGIC);
+        let mut chunks = Vec::new();
         for (column, leaf) in leaves.columns().iter().enumerate() {
             let (bytes, chunk) = match self.copy.chunk(group, column)? {
                 Some((bytes, chunk)) => (bytes, chunk),
@@ -121,10 +120,12 @@ impl CopyingWriter {
                     (encoded_bytes.slice(start as usize..(start + len) as usize), chunk.clone())
                 }
             };
-            append_chunk(&mut written, &bytes, &chunk, leaf, rows)?;
+            out.extend_from_slice(&bytes);
+            chunks.push(copied_chunk(&chunk, leaf)?);
         }
-        written.close()?;
-        file.close()?;
+        let mut footer = FooterWriter::new(leaves.root_schema_ptr(), properties)?;
+        footer.add_group(chunks, rows)?;
+        out.extend(footer.finish()?);
         Ok(end_part(out, start, leaves.num_columns())?)
     }
 }

@@ -2,15 +2,16 @@
 //! block of rows; [`IpcJoiner`] turns them into the file format.
 
 use super::compacted;
-use super::parquet::Written;
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::CompressionType;
 use arrow_ipc::reader::StreamDecoder;
 use arrow_ipc::writer::{FileWriter, IpcWriteOptions, StreamWriter};
 use arrow_schema::{ArrowError, SchemaRef};
+use parking_lot::Mutex;
 use quipu_columnar::Codec;
-use std::io;
+use std::io::{self, Write};
+use std::sync::Arc;
 
 /// The end-of-stream marker of Arrow IPC.
 const END: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
@@ -52,6 +53,27 @@ pub struct IpcJoiner {
     options: IpcWriteOptions,
     file: Option<FileWriter<Written>>,
     written: Written,
+}
+
+/// A shared buffer of bytes that were written but not yet taken.
+#[derive(Clone, Default)]
+struct Written(Arc<Mutex<Vec<u8>>>);
+
+impl Written {
+    fn take(&self) -> Vec<u8> {
+        std::mem::take(&mut *self.0.lock())
+    }
+}
+
+impl Write for Written {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl IpcJoiner {

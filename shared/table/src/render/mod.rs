@@ -14,6 +14,7 @@ mod computed;
 mod copying;
 mod decimals;
 pub mod delimited;
+mod footer;
 mod ipc;
 mod keyed;
 mod layout;

@@ -4,12 +4,12 @@
 //! not depend on shards. In transit, each group is a part: a small Parquet file prefixed with its length. A part
 //! without rows comes first, and names the columns.
 
+use super::footer::{FooterWriter, MAGIC, chunk_range};
 use super::row_group::RowGroupWriter;
 use crate::TableError;
 use arrow_array::RecordBatch;
 use arrow_schema::{Metadata, Schema, SchemaRef};
 use bytes::{Bytes, BytesMut};
-use parking_lot::Mutex;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::arrow::{ARROW_SCHEMA_META_KEY, ArrowWriter, parquet_to_arrow_schema};
 use parquet::column::page::{CompressedPage, Page, PageWriter};
@@ -18,14 +18,15 @@ use parquet::file::metadata::{ColumnChunkMetaData, FileMetaData, KeyValue, Parqu
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::file::statistics::{Statistics, ValueStatistics};
-use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, SerializedRowGroupWriter, TrackedWrite};
+use parquet::file::writer::{SerializedPageWriter, TrackedWrite};
 use parquet::schema::types::ColumnDescPtr;
 use quipu_columnar::{
-    Codec, closed_chunk, converted, encode_types, output_types, parquet_schemas, with_categoricals, with_parquet_units,
+    Codec, converted, encode_types, output_types, parquet_schemas, with_categoricals, with_parquet_units,
 };
 use quipu_pages::without_bounds;
 use quipu_spec::BLOCK_ROWS;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Maximum number of blocks per row group, which applies to tables with few columns. It gives as many rows as DuckDB's
@@ -213,15 +214,8 @@ pub(super) fn end_part(out: &mut [u8], start: usize, columns: usize) -> Result<(
     declare_type_order(part, columns)
 }
 
-/// Appends a column chunk to the row group `group`, as the column `leaf`. `bytes` holds the chunk's pages, and `chunk`
-/// is its metadata.
-pub(super) fn append_chunk<W: Write + Send>(
-    group: &mut SerializedRowGroupWriter<'_, W>,
-    bytes: &Bytes,
-    chunk: &ColumnChunkMetaData,
-    leaf: &ColumnDescPtr,
-    rows: u64,
-) -> Result<()> {
+/// Returns the metadata for a copy of `chunk` that is the column `leaf` of another file.
+pub(super) fn copied_chunk(chunk: &ColumnChunkMetaData, leaf: &ColumnDescPtr) -> Result<ColumnChunkMetaData> {
     let start = chunk.byte_range().0.cast_signed();
     let mut metadata = ColumnChunkMetaData::builder(Arc::clone(leaf))
         .set_compression(chunk.compression())
@@ -237,7 +231,7 @@ pub(super) fn append_chunk<W: Write + Send>(
         let is_deprecated = statistics.is_min_max_deprecated();
         metadata = metadata.set_statistics(if is_deprecated { without_bounds(statistics) } else { statistics.clone() });
     }
-    group.append_column(bytes, closed_chunk(metadata.build()?, rows))
+    metadata.build()
 }
 
 /// Concatenates the row groups of a result, which arrive as small Parquet files (parts), into one Parquet file.
@@ -246,29 +240,9 @@ pub struct ParquetJoiner {
     partial: BytesMut,
     /// The compression codec of the output file; `None` keeps the codec of each incoming column chunk.
     codec: Option<Codec>,
-    file: Option<SerializedFileWriter<Written>>,
-    written: Written,
-}
-
-/// A shared buffer of bytes that were written but not yet taken.
-#[derive(Clone, Default)]
-pub(super) struct Written(Arc<Mutex<Vec<u8>>>);
-
-impl Written {
-    pub(super) fn take(&self) -> Vec<u8> {
-        std::mem::take(&mut *self.0.lock())
-    }
-}
-
-impl Write for Written {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    footer: Option<FooterWriter>,
+    /// The next bytes of the file, most of which are slices of parts.
+    segments: Vec<Bytes>,
 }
 
 impl ParquetJoiner {
@@ -299,10 +273,11 @@ impl ParquetJoiner {
             }
             let Some(end) = Some(LENGTH_BYTES + len as usize).filter(|end| *end <= self.partial.len()) else { break };
             let part = self.partial.split_to(end).freeze().slice(LENGTH_BYTES..);
-            append(&mut self.file, &self.written, part, self.codec).map_err(broken)?;
-            let mut written = self.written.0.lock();
-            out.write_all(&written)?;
-            written.clear();
+            self.append(&part).map_err(broken)?;
+            // A job that fails before its first row group writes nothing.
+            if self.segments != [MAGIC] {
+                self.segments.drain(..).try_for_each(|segment| out.write_all(&segment))?;
+            }
         }
         Ok(())
     }
@@ -311,28 +286,29 @@ impl ParquetJoiner {
     ///
     /// # Errors
     /// The result is not complete.
-    pub fn finish(mut self) -> io::Result<Vec<u8>> {
-        let file = if self.partial.is_empty() { self.file.take() } else { None };
-        let file = file.ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the result is cut off"))?;
-        let columns = file.close().map_err(broken)?.file_metadata().schema_descr().num_columns();
-        let mut rest = self.written.take();
-        declare_type_order(&mut rest, columns).map_err(broken)?;
-        Ok(rest)
+    pub fn finish(self) -> io::Result<Vec<u8>> {
+        Ok(self.into_segments()?.concat())
     }
 
-    /// Concatenates the row groups of the Parquet files `header` and `groups`, and returns the whole file. The inputs
-    /// have no length prefixes.
+    fn into_segments(mut self) -> io::Result<Vec<Bytes>> {
+        let footer = if self.partial.is_empty() { self.footer } else { None };
+        let footer = footer.ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the result is cut off"))?;
+        let columns = footer.leaves().len();
+        let mut footer = footer.finish().map_err(broken)?;
+        declare_type_order(&mut footer, columns).map_err(broken)?;
+        self.segments.push(footer.into());
+        Ok(self.segments)
+    }
+
+    /// Concatenates the row groups of the Parquet files `header` and `groups`, which have no length prefixes. Returns
+    /// the file as consecutive segments, the last of which is the footer. They share the memory of `groups`.
     ///
     /// # Errors
     /// The bytes are not valid parts.
-    pub fn join(header: &Bytes, groups: &[Bytes], codec: Codec) -> io::Result<Vec<u8>> {
-        let parts = std::iter::once(header).chain(groups);
-        let written = Written(Arc::new(Mutex::new(Vec::with_capacity(parts.clone().map(Bytes::len).sum()))));
-        let mut joiner = Self { written, ..Self::with_codec(codec) };
-        for part in parts {
-            append(&mut joiner.file, &joiner.written, part.clone(), joiner.codec).map_err(broken)?;
-        }
-        joiner.finish()
+    pub fn join(header: &Bytes, groups: &[Bytes], codec: Codec) -> io::Result<Vec<Bytes>> {
+        let mut joiner = Self::with_codec(codec);
+        std::iter::once(header).chain(groups).try_for_each(|part| joiner.append(part)).map_err(broken)?;
+        joiner.into_segments()
     }
 
     /// Encodes batches of one schema as a whole Parquet file. Only the entries of `metadata` that apply to the batches'
@@ -350,7 +326,7 @@ impl ParquetJoiner {
         let encode = || {
             let mut writer = writer(&schema, properties)?;
             batches.iter().try_for_each(|batch| writer.write(&in_parquet_units(batch)?))?;
-            append(&mut joiner.file, &joiner.written, writer.into_inner()?.into(), None)
+            joiner.append(&writer.into_inner()?.into())
         };
         encode().map_err(broken)?;
         joiner.finish()
@@ -361,31 +337,69 @@ impl ParquetJoiner {
     ///
     /// # Errors
     /// If the file is damaged, or its columns do not match `schema`.
-    pub fn relabel(file: &[u8], schema: &Schema) -> io::Result<Vec<u8>> {
-        let (file, mut joiner) = (Bytes::copy_from_slice(file), Self::default());
+    pub fn relabel(file: &Bytes, schema: &Schema) -> io::Result<Vec<u8>> {
+        let mut joiner = Self::default();
         let mut copy = || -> Result<()> {
             let header = writer(schema, properties(Codec::Snappy))?.into_inner()?;
-            append(&mut joiner.file, &joiner.written, header.into(), None)?;
-            let out = joiner.file.as_mut().expect("the header begins the file");
-            let leaves = out.schema_descr().columns().to_vec();
-            let metadata = ParquetMetaDataReader::new().parse_and_finish(&file)?;
+            joiner.append(&header.into())?;
+            let footer = joiner.footer.as_mut().expect("the header begins the file");
+            let leaves = footer.leaves().to_vec();
+            let metadata = ParquetMetaDataReader::new().parse_and_finish(file)?;
             for group in metadata.row_groups() {
                 let physical_types = group.columns().iter().map(ColumnChunkMetaData::column_type);
                 if !physical_types.eq(leaves.iter().map(|leaf| leaf.physical_type())) {
                     return Err(ParquetError::General("the file has other columns than the schema".into()));
                 }
-                let mut next = out.next_row_group()?;
+                let mut chunks = Vec::new();
                 for (chunk, leaf) in group.columns().iter().zip(&leaves) {
-                    let (start, len) = chunk.byte_range();
-                    let pages = file.slice(start as usize..(start + len) as usize);
-                    append_chunk(&mut next, &pages, chunk, leaf, group.num_rows().cast_unsigned())?;
+                    joiner.segments.push(file.slice(chunk_range(file, chunk)?));
+                    chunks.push(copied_chunk(chunk, leaf)?);
                 }
-                next.close()?;
+                footer.add_group(chunks, group.num_rows().cast_unsigned())?;
             }
             Ok(())
         };
         copy().map_err(broken)?;
         joiner.finish()
+    }
+
+    /// Appends the row groups of `part`, a small Parquet file. The first part determines the schema.
+    fn append(&mut self, part: &Bytes) -> Result<()> {
+        let metadata = ParquetMetaDataReader::new().parse_and_finish(part)?;
+        let footer = match &mut self.footer {
+            Some(footer) => footer,
+            none => {
+                let first = metadata.file_metadata();
+                self.segments.push(Bytes::from_static(MAGIC));
+                none.insert(FooterWriter::new(first.schema_descr().root_schema_ptr(), file_properties(first)?)?)
+            }
+        };
+        let new_codec =
+            |chunk: &ColumnChunkMetaData| self.codec.filter(|codec| codec.to_parquet() != chunk.compression());
+        for group in metadata.row_groups() {
+            let mut chunks = group.columns().to_vec();
+            if chunks.iter().any(|chunk| new_codec(chunk).is_some()) {
+                // Copy the unchanged chunks too, because a slice would keep the whole part in memory.
+                let mut pages = Vec::with_capacity(part.len());
+                for chunk in &mut chunks {
+                    let mut source = part.clone();
+                    if let Some(codec) = new_codec(chunk) {
+                        (source, *chunk) = recompressed(part, chunk, group.num_rows() as usize, codec)?;
+                    }
+                    pages.extend_from_slice(&source[chunk_range(&source, chunk)?]);
+                }
+                pages.shrink_to_fit();
+                self.segments.push(pages.into());
+            } else {
+                let ranges: Vec<Range<usize>> =
+                    chunks.iter().map(|chunk| chunk_range(part, chunk)).collect::<Result<_>>()?;
+                let adjacent = ranges.chunk_by(|one, next| one.end == next.start);
+                self.segments.extend(adjacent.map(|run| part.slice(run[0].start..run[run.len() - 1].end)));
+            }
+            let chunks = chunks.into_iter().map(with_type_order_bounds).collect::<Result<_>>()?;
+            footer.add_group(chunks, group.num_rows().cast_unsigned())?;
+        }
+        Ok(())
     }
 }
 
@@ -396,53 +410,18 @@ fn broken(error: ParquetError) -> io::Error {
     }
 }
 
-/// Returns the key-value metadata for the final file, given the metadata of its first part. This adds the dictionary
+/// Returns the writer properties for the final file, given the metadata of its first part. This adds the dictionary
 /// types of categorical columns to the Arrow schema. Parts omit those types, so that code that reads parts need not
 /// handle dictionaries.
-fn file_metadata(part: &FileMetaData) -> Result<Option<Vec<KeyValue>>> {
+fn file_properties(part: &FileMetaData) -> Result<WriterProperties> {
     let mut pairs = part.key_value_metadata().cloned();
     if let Some(types) = with_categoricals(&parquet_to_arrow_schema(part.schema_descr(), pairs.as_ref())?) {
         for pair in pairs.iter_mut().flatten().filter(|pair| pair.key == ARROW_SCHEMA_META_KEY) {
             pair.value = Some(encode_types(&types));
         }
     }
-    Ok(pairs)
-}
-
-/// Appends the row groups of `part`, a small Parquet file, to `file`. If `file` is `None`, it is first created with the
-/// part's schema.
-fn append(
-    file: &mut Option<SerializedFileWriter<Written>>,
-    written: &Written,
-    part: Bytes,
-    codec: Option<Codec>,
-) -> Result<()> {
-    let metadata = ParquetMetaDataReader::new().parse_and_finish(&part)?;
-    let part_metadata = metadata.file_metadata();
-    let file = match file {
-        Some(file) => file,
-        none => {
-            let schema = part_metadata.schema_descr().root_schema_ptr();
-            let named = properties(Codec::Snappy).into_builder().set_key_value_metadata(file_metadata(part_metadata)?);
-            let named = named.set_created_by(FILE_CREATED_BY.to_owned());
-            none.insert(SerializedFileWriter::new(written.clone(), schema, Arc::new(named.build()))?)
-        }
-    };
-    for group in metadata.row_groups() {
-        let mut next = file.next_row_group()?;
-        for column in group.columns() {
-            let (bytes, column) = match codec.filter(|codec| codec.to_parquet() != column.compression()) {
-                Some(codec) => recompressed(&part, column, group.num_rows() as usize, codec)?,
-                None => (part.clone(), column.clone()),
-            };
-            next.append_column(
-                &bytes,
-                closed_chunk(with_type_order_bounds(column)?, group.num_rows().cast_unsigned()),
-            )?;
-        }
-        next.close()?;
-    }
-    Ok(())
+    let properties = properties(Codec::Snappy).into_builder().set_key_value_metadata(pairs);
+    Ok(properties.set_created_by(FILE_CREATED_BY.to_owned()).build())
 }
 
 /// Recompresses the pages of a part's column with another codec, without decoding any value.
@@ -491,12 +470,82 @@ fn recompressed(
 
 #[cfg(test)]
 mod tests {
-    use super::{LENGTH_BYTES, ParquetGroups, ParquetJoiner};
-    use crate::columnar::Codec;
-    use arrow_schema::{DataType, Field, Schema};
-    use bytes::Bytes;
-    use parquet::file::metadata::ParquetMetaDataReader;
-    use std::sync::Arc;
+    use super::*;
+    use arrow_array::{ArrayRef, Float64Array, StringArray};
+    use arrow_schema::{DataType, Field};
+    use parquet::file::writer::SerializedFileWriter;
+    use quipu_columnar::closed_chunk;
+
+    /// Returns a part whose column of strings has `codec`.
+    fn part(rows: usize, codec: Codec) -> Bytes {
+        let values = || (0..rows).map(|row| (row % 7 != 3).then_some(row / 2));
+        let floats = Float64Array::from_iter(values().map(|value| Some(value? as f64)));
+        let texts = StringArray::from_iter(values().map(|value| Some("é".repeat(value? % 5))));
+        let columns = [("x", Arc::new(floats) as ArrayRef, true), ("s", Arc::new(texts), true)];
+        let batch = RecordBatch::try_from_iter_with_nullable(columns).unwrap();
+        let mixed = properties(Codec::Snappy).into_builder().set_column_compression("s".into(), codec.to_parquet());
+        let mut writer = writer(&batch.schema(), mixed.build()).unwrap();
+        writer.write(&batch).unwrap();
+        writer.into_inner().unwrap().into()
+    }
+
+    /// Joins parts by passing all their pages through the `parquet` crate's writer.
+    fn plain_join(parts: &[Bytes], codec: Codec) -> Vec<u8> {
+        let metadata = |part| ParquetMetaDataReader::new().parse_and_finish(part).unwrap();
+        let first = metadata(&parts[0]).file_metadata().clone();
+        let properties = Arc::new(file_properties(&first).unwrap());
+        let mut file =
+            SerializedFileWriter::new(Vec::new(), first.schema_descr().root_schema_ptr(), properties).unwrap();
+        for part in &parts[1..] {
+            let group = metadata(part).row_group(0).clone();
+            let mut next = file.next_row_group().unwrap();
+            for chunk in group.columns() {
+                let (bytes, chunk) = if chunk.compression() == codec.to_parquet() {
+                    (part.clone(), chunk.clone())
+                } else {
+                    recompressed(part, chunk, group.num_rows() as usize, codec).unwrap()
+                };
+                let chunk = with_type_order_bounds(chunk).unwrap();
+                next.append_column(&bytes, closed_chunk(chunk, group.num_rows().cast_unsigned())).unwrap();
+            }
+            next.close().unwrap();
+        }
+        let mut file = file.into_inner().unwrap();
+        declare_type_order(&mut file, 2).unwrap();
+        file
+    }
+
+    #[test]
+    fn joined_file_has_the_bytes_of_the_parquet_crate() {
+        let shapes = [(0, Codec::Snappy), (1, Codec::Snappy), (30_000, Codec::Snappy), (900, Codec::Zstd)];
+        let all = shapes.map(|(rows, codec)| part(rows, codec));
+        for (count, codec) in (1..=all.len()).flat_map(|count| [(count, Codec::Snappy), (count, Codec::Zstd)]) {
+            let parts = &all[..count];
+            let expected = plain_join(parts, codec);
+            assert!(ParquetJoiner::join(&parts[0], &parts[1..], codec).unwrap().concat() == expected);
+            let mut joiner = ParquetJoiner::with_codec(codec);
+            let mut streamed = Vec::new();
+            for part in parts {
+                joiner.push_into(&(part.len() as u64).to_le_bytes(), &mut streamed).unwrap();
+                joiner.push_into(part, &mut streamed).unwrap();
+            }
+            assert!([streamed, joiner.finish().unwrap()].concat() == expected);
+        }
+    }
+
+    #[test]
+    fn joined_file_shares_only_parts_that_keep_their_codec() {
+        let groups = [part(9, Codec::Snappy), part(9, Codec::Zstd)];
+        let _file = ParquetJoiner::join(&part(0, Codec::Snappy), &groups, Codec::Snappy).unwrap();
+        assert_eq!(groups.each_ref().map(Bytes::is_unique), [false, true]);
+    }
+
+    #[test]
+    fn part_that_lacks_its_pages_is_an_error() {
+        let whole = part(30_000, Codec::Snappy);
+        let error = ParquetJoiner::join(&whole.slice(whole.len() / 2..), &[], Codec::Snappy).unwrap_err();
+        assert!(error.to_string().contains("outside its file"));
+    }
 
     fn header() -> Bytes {
         let schema = Arc::new(Schema::new(vec![Field::new("x", DataType::Int64, true)]));
@@ -515,7 +564,7 @@ mod tests {
 
     #[test]
     fn footer_of_a_joined_parquet_file_names_the_current_version() {
-        let file = Bytes::from(ParquetJoiner::join(&header(), &[], Codec::Snappy).unwrap());
+        let file = Bytes::from(ParquetJoiner::join(&header(), &[], Codec::Snappy).unwrap().concat());
         assert_eq!(created_by(&file), format!("quipu version {0} (build {0})", env!("CARGO_PKG_VERSION")));
     }
 }
