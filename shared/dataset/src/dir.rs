@@ -144,8 +144,8 @@ impl DatasetDir {
         format!("{}{path}", self.root)
     }
 
-    /// Runs two reads whose order does not matter. In an object store they run concurrently, which saves a round trip.
-    pub(crate) fn read_both<A, B: Send>(&self, first: impl FnOnce() -> A, second: impl Fn() -> B + Sync) -> (A, B) {
+    /// Runs two calls whose order does not matter. In an object store they run concurrently, which saves a round trip.
+    pub(crate) fn run_both<A, B: Send>(&self, first: impl FnOnce() -> A, second: impl Fn() -> B + Sync) -> (A, B) {
         if is_url(&self.root) { concurrently(first, second) } else { (first(), second()) }
     }
 

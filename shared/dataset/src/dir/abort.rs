@@ -74,7 +74,7 @@ impl DatasetDir {
         };
         let removed = paths.iter().filter(|path| !is_kept(path)).map(|path| self.at(path)).collect();
         staged_runs.extend(other_runs);
-        first_error(self.reconcile(&staged_runs, &[])?).map(|()| removed)
+        first_error(self.reconcile(&staged_runs)?).map(|()| removed)
     }
 
     fn find_abandoned(&self, older_than: Duration) -> Result<AbandonedFiles, DatasetError> {
@@ -160,7 +160,7 @@ impl DatasetDir {
             return Ok(());
         }
         self.fence(&dead)?;
-        first_error(self.reconcile(&dead, &[])?)
+        first_error(self.reconcile(&dead)?)
     }
 
     /// Returns whether a run has an abort marker, or its process has exited.

@@ -3,7 +3,7 @@
 //! Any process may do this at any time, even with an outdated manifest. That is safe because a run that has ended stays
 //! ended, and the manifest never again lists a file of an ended run that it omits.
 
-use super::layout::{abort_marker, is_final_path, is_run_path, staged_path};
+use super::layout::{abort_marker, commit_marker, is_final_path, is_run_path, staged_path};
 use super::{DatasetDir, Manifest, Selection, StoredFile};
 use crate::error::DatasetError;
 use quipu_calc::run_ids::identity_of;
@@ -58,15 +58,28 @@ impl<'m> Leftovers<'m> {
 
 impl DatasetDir {
     /// Removes leftover files and publishes committed files, which completes all commits and aborts so far. `fenced`
-    /// lists aborted runs that the manifest may not record. `replaced` lists paths from an earlier manifest, which are
-    /// removed explicitly because listings do not follow symbolic links.
-    pub(crate) fn reconcile(&self, fenced: &[String], replaced: &[&str]) -> Result<FileFailures, DatasetError> {
+    /// lists aborted runs that the manifest may not record.
+    pub(crate) fn reconcile(&self, fenced: &[String]) -> Result<FileFailures, DatasetError> {
+        self.reconcile_replacing(fenced, &[]).map(|(failures, _)| failures)
+    }
+
+    /// Like [`Self::reconcile`], and also returns the last manifest that it has read. `replaced` lists paths from an
+    /// earlier manifest, which are removed explicitly because listings do not follow symbolic links.
+    pub(crate) fn reconcile_replacing(
+        &self,
+        fenced: &[String],
+        replaced: &[&str],
+    ) -> Result<(FileFailures, Manifest), DatasetError> {
+        // Read the manifest even right after writing it. If that write went to other storage, nothing may be published.
         let manifest = self.manifest()?.manifest;
         let leftovers = Leftovers::new(&manifest, fenced);
         // Remove leftover staged files first, so that a slow process cannot publish the files of a replaced run after
         // the published files have been listed below.
         let private = self.list(Selection::Private)?;
-        let mut failures = self.remove_all(&leftovers.among(&private));
+        // The commit markers of ended runs have no effect, so they share the last batch of deletions.
+        let is_marker = |path: &&str| run_of(path).is_some_and(|run| *path == commit_marker(run));
+        let (markers, others): (Vec<_>, Vec<_>) = leftovers.among(&private).into_iter().partition(is_marker);
+        let mut failures = self.remove_all(&others);
         let published = self.list_data(Selection::Published, &manifest.partition_by)?;
         // Remove replaced files before publishing new files, so that a reader that ignores the manifest never sees both
         // old and new rows.
@@ -83,18 +96,21 @@ impl DatasetDir {
         // the published file would fail the jobs that are reading it.
         let copies: Vec<String> = done.iter().map(|file| staged_path(&file.path)).collect();
         failures.extend(self.remove_all(&Vec::from_iter(copies.iter().map(String::as_str))));
-        failures.extend(self.publish_all(&pending)?);
+        let copied = self.publish_all(&pending, &mut failures)?;
+        let obsolete = Vec::from_iter(copied.iter().map(String::as_str).chain(markers));
 
         // A concurrent overwrite may have missed the files that were just published: a copy can finish after its source
         // is removed, and a late attempt can stage a file again. So reread the manifest, and remove the files that it
         // no longer lists.
-        if !pending.is_empty() {
-            let latest = self.manifest()?.manifest;
-            let listed: HashSet<&str> = latest.paths().collect();
-            let paths = pending.iter().map(|file| file.path.as_str());
-            failures.extend(self.remove_all(&Vec::from_iter(paths.filter(|path| !listed.contains(path)))));
-        }
-        Ok(failures)
+        let reread = || (!pending.is_empty()).then(|| self.manifest()).transpose();
+        let (undeleted, latest) = self.run_both(|| self.remove_all(&obsolete), reread);
+        // Ignore failures to delete the staged copies, so that a user without delete permission can still append.
+        failures.extend(undeleted.into_iter().filter(|(path, _)| is_marker(&path.as_str())));
+        let Some(latest) = latest? else { return Ok((failures, manifest)) };
+        let listed: HashSet<&str> = latest.manifest.paths().collect();
+        let paths = pending.iter().map(|file| file.path.as_str());
+        failures.extend(self.remove_all(&Vec::from_iter(paths.filter(|path| !listed.contains(path)))));
+        Ok((failures, latest.manifest))
     }
 
     /// Creates the final directories of `files` before the commit, and checks that they are on the same device as the
@@ -127,8 +143,13 @@ impl DatasetDir {
     }
 
     /// Gives staged files their final names. If a staged file is gone, another process has published or replaced it.
-    fn publish_all(&self, files: &[&DatasetFile]) -> Result<FileFailures, DatasetError> {
-        if is_url(&self.root) { self.publish_objects(files) } else { Ok(self.publish_files(files)) }
+    /// Returns the staged paths that were copied instead of renamed.
+    fn publish_all(&self, files: &[&DatasetFile], failures: &mut FileFailures) -> Result<Vec<String>, DatasetError> {
+        if is_url(&self.root) {
+            return self.publish_objects(files, failures);
+        }
+        failures.extend(self.publish_files(files));
+        Ok(Vec::new())
     }
 
     fn publish_files(&self, files: &[&DatasetFile]) -> FileFailures {
@@ -150,10 +171,14 @@ impl DatasetDir {
         failures
     }
 
-    /// Publishes files in an object store, with one request per file plus one listing and one batch of deletions.
-    fn publish_objects(&self, files: &[&DatasetFile]) -> Result<FileFailures, DatasetError> {
+    /// Publishes files in an object store, with one request per file plus one listing.
+    fn publish_objects(
+        &self,
+        files: &[&DatasetFile],
+        failures: &mut FileFailures,
+    ) -> Result<Vec<String>, DatasetError> {
         if files.is_empty() {
-            return Ok(FileFailures::new());
+            return Ok(Vec::new());
         }
         let urls = |file: &DatasetFile| (self.at(&staged_path(&file.path)), self.at(&file.path));
         let mut copies = in_parallel(files, REQUESTS_AT_ONCE, |file| {
@@ -171,7 +196,7 @@ impl DatasetDir {
         });
         short.into_iter().zip(repeats).for_each(|(index, repeat)| copies[index] = repeat);
 
-        let (mut copied, mut failures) = (Vec::new(), FileFailures::new());
+        let mut copied = Vec::new();
         for (DatasetFile { path, .. }, copy) in files.iter().zip(copies) {
             match copy {
                 Ok(()) => copied.push(staged_path(path)),
@@ -179,9 +204,7 @@ impl DatasetDir {
                 Err(error) => failures.push((path.clone(), DatasetError::object(&self.at(path), error))),
             }
         }
-        // Ignore failures to delete the staged copies, so that a user without delete permission can still append.
-        self.remove_all(&Vec::from_iter(copied.iter().map(String::as_str)));
-        Ok(failures)
+        Ok(copied)
     }
 }
 

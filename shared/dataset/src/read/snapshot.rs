@@ -104,7 +104,7 @@ impl<'s> DatasetSnapshot<'s> {
         if !dir.is_confined() && missing.iter().any(|(path, _)| private.contains_key(&staged_path(path))) {
             // Try to publish the staged files, ignoring errors. A user without write access reads the staged files in
             // place instead, as a node does.
-            let _ = dir.reconcile(&[], &[]);
+            let _ = dir.reconcile(&[]);
             private = list(Selection::Private)?;
         }
         // List the published files after the staged files. A file moves from staged to published to removed, so this

@@ -3,6 +3,7 @@
 
 use super::DatasetWriter;
 use super::enums::keeps_rows;
+use super::overlap::NearbyData;
 use crate::dir::layout::{PRIVATE_DIR, commit_marker, partition_key, staged_path};
 use crate::dir::{COMMIT_TRIES_MAX, Manifest, Selection, StoredFile, back_off, marked_runs};
 use crate::error::DatasetError;
@@ -29,7 +30,7 @@ impl DatasetWriter {
     pub(super) fn check(&self) -> Result<Option<Vec<String>>, DatasetError> {
         let dir = &self.dir;
         let (seen, (nearby, private)) =
-            dir.read_both(|| dir.manifest(), || dir.read_both(|| self.nearby_data(), || dir.list(Selection::Private)));
+            dir.run_both(|| dir.manifest(), || dir.run_both(|| self.nearby_data(), || dir.list(Selection::Private)));
         let manifest = seen?.manifest;
         if self.is_in(&manifest)? {
             return Ok(None);
@@ -224,7 +225,12 @@ impl DatasetWriter {
     }
 
     /// Checks that the run is not aborted, and that all its files exist and can be published.
-    fn prepare(&self, inventory: &Inventory, manifest: &Manifest) -> Result<(), DatasetError> {
+    fn prepare(
+        &self,
+        inventory: &Inventory,
+        manifest: &Manifest,
+        nearby: Option<Result<NearbyData, DatasetError>>,
+    ) -> Result<(), DatasetError> {
         if marked_runs(&inventory.private).contains(&self.run.id) {
             return Err(self.dir.aborted(&self.run.id));
         }
@@ -236,24 +242,28 @@ impl DatasetWriter {
                 hint: Some("nothing was committed; --direct needs a directory that this machine and all workers share"),
             });
         }
-        // Check for overlaps here, because only now are the replaced partitions known. In an object store,
-        // `WorkerRun::recheck` skips its own overlap check and relies on this call.
-        if self.mode.replaces_rows() || (self.is_on_worker && is_url(&self.dir.root)) {
-            self.check_overlap(manifest, &self.nearby_data()?)?;
+        if let Some(nearby) = nearby {
+            self.check_overlap(manifest, &nearby?)?;
         }
         self.dir.prepare_publication(&self.staged_files(inventory))
     }
 
-    pub(super) fn commit(&mut self) -> Result<(), DatasetError> {
+    /// Commits and publishes the run. Returns a manifest that was read after the commit.
+    pub(super) fn commit(&mut self) -> Result<Manifest, DatasetError> {
         // List the files before reading the manifest, so that the manifest records any listed file that another attempt
         // has published.
         let inventory = self.take_inventory()?;
         // `replaced` is the manifest that the last write tried to replace. `errors` holds the errors of writes that may
         // nevertheless have succeeded.
         let (mut replaced, mut errors) = (Manifest::default(), Vec::new());
+        // Check for overlaps here, because only now are the replaced partitions known. In an object store,
+        // `WorkerRun::recheck` skips its own overlap check and relies on this one.
+        let checks_overlap = self.mode.replaces_rows() || (self.is_on_worker && is_url(&self.dir.root));
         for tries in 0..COMMIT_TRIES_MAX {
             back_off(tries);
-            let seen = self.dir.manifest().map_err(|error| self.in_doubt(error))?;
+            let nearby = || (checks_overlap && tries == 0).then(|| self.nearby_data());
+            let (seen, nearby) = self.dir.run_both(|| self.dir.manifest(), nearby);
+            let seen = seen.map_err(|error| self.in_doubt(error))?;
             // Check whether the run is already committed: an earlier write may have succeeded although its response was
             // lost, or although its own retry reported a conflict.
             if self.is_in(&seen.manifest)? {
@@ -270,7 +280,7 @@ impl DatasetWriter {
             let mut new = self.manifest_after(&seen.manifest)?;
             self.check_text_types(&new)?;
             if tries == 0 {
-                self.prepare(&inventory, &seen.manifest)?;
+                self.prepare(&inventory, &seen.manifest, nearby)?;
             }
             new.abort(&marked_runs(&inventory.private));
             if self.mode.replaces_rows() && new.excess_replaced() > 0 {
@@ -306,15 +316,16 @@ impl DatasetWriter {
     }
 
     /// Publishes the committed run's files, and removes the files that it replaces. `replaced` is the manifest from
-    /// before the commit.
-    pub(super) fn publish(&self, replaced: &Manifest) -> Result<(), DatasetError> {
+    /// before the commit. Returns a manifest that was read after it.
+    pub(super) fn publish(&self, replaced: &Manifest) -> Result<Manifest, DatasetError> {
         let cleanup = |error| DatasetError::Cleanup(Box::new(error));
-        let failures = self.dir.reconcile(&[], &Vec::from_iter(replaced.paths())).map_err(cleanup)?;
+        let (failures, latest) =
+            self.dir.reconcile_replacing(&[], &Vec::from_iter(replaced.paths())).map_err(cleanup)?;
         // Ignore failures for files in `_quipu/`, because those files do not affect what readers see. An append also
         // ignores failures for the files of other runs.
         let is_own = |path: &str| run_of(path).map(identity_of) == Some(identity_of(&self.run.id));
         let matters = |path: &str| !path.starts_with(PRIVATE_DIR) && (self.mode.replaces_rows() || is_own(path));
-        failures.into_iter().find(|(path, _)| matters(path)).map_or(Ok(()), |(_, error)| Err(cleanup(error)))
+        failures.into_iter().find(|(path, _)| matters(path)).map_or(Ok(latest), |(_, error)| Err(cleanup(error)))
     }
 }
 

@@ -160,16 +160,16 @@ impl WorkerRun {
     /// Commits and publishes the files in `file_list`, which has one [`ShardFiles`] per line. Returns the run's files in the
     /// dataset. The run must have passed [`Self::check`] or [`Self::recheck`].
     pub fn commit(mut self, mut file_list: &[u8]) -> Result<ShardFiles, DatasetError> {
-        if self.is_committed()? {
-            self.0.publish(&Manifest::default())?;
+        let manifest = if self.is_committed()? {
+            self.0.publish(&Manifest::default())?
         } else {
             self.0.read_file_list(&mut file_list)?;
             self.0.write_empty_file()?;
             // If the commit fails, remove leftover files: the run may have been aborted meanwhile, and this attempt may
             // have written files after the abort.
-            self.0.commit().inspect_err(|_| drop(self.0.dir.reclaim()))?;
-        }
-        self.committed_files()
+            self.0.commit().inspect_err(|_| drop(self.0.dir.reclaim()))?
+        };
+        Ok(self.files_in(&manifest))
     }
 
     /// Returns the paths in `file_list` whose files must be written again before the run can be committed.
@@ -197,19 +197,15 @@ impl WorkerRun {
         let DatasetWriter { dir, run, .. } = &self.0;
         let runs = std::slice::from_ref(&run.id);
         if dir.fence(runs)?.has_committed(&run.id) {
-            self.0.publish(&Manifest::default())?;
-            return self.committed_files().map(Some);
+            return Ok(Some(self.files_in(&self.0.publish(&Manifest::default())?)));
         }
-        let mut failures = dir.reconcile(runs, &[])?.into_iter();
+        let mut failures = dir.reconcile(runs)?.into_iter();
         failures.find(|(path, _)| run_of(path) == Some(&run.id)).map_or(Ok(None), |(_, error)| Err(error))
     }
 
-    fn committed_files(&self) -> Result<ShardFiles, DatasetError> {
-        let seen = self.0.dir.manifest().map_err(|error| DatasetError::Cleanup(Box::new(error)))?;
-        let own = seen.manifest.run_like(&self.0.run.id).cloned();
-        Ok(own
-            .map(|run| ShardFiles { files: run.files, types: run.types, ..ShardFiles::default() })
-            .unwrap_or_default())
+    fn files_in(&self, manifest: &Manifest) -> ShardFiles {
+        let own = manifest.run_like(&self.0.run.id).cloned();
+        own.map(|run| ShardFiles { files: run.files, types: run.types, ..ShardFiles::default() }).unwrap_or_default()
     }
 }
 

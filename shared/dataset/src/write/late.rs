@@ -41,7 +41,7 @@ impl RunWatch {
         }
         if is_due {
             if dir.manifest()?.manifest.ended_runs().contains(sink.run.as_str()) {
-                return dir.reconcile(&[], &[]).map(drop);
+                return dir.reconcile(&[]).map(drop);
             }
             *open_at() = Some(now);
         }

@@ -303,7 +303,9 @@ impl DatasetWriter {
     /// itself commits when it succeeds, and the returned commit does nothing. This method blocks.
     pub fn stage(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         if !self.options.direct && !self.is_repeat {
-            let Err(error) = self.write_results(results) else { return Ok(PendingCommit::new(move || self.commit())) };
+            let Err(error) = self.write_results(results) else {
+                return Ok(PendingCommit::new(move || self.commit().map(drop)));
+            };
             // Ignore the error if a concurrent run with the same idempotency key has committed, because that commit
             // removes the files that this run is writing.
             if !self.dir.manifest().and_then(|seen| self.is_in(&seen.manifest)).unwrap_or(false) {
@@ -313,7 +315,9 @@ impl DatasetWriter {
         io::copy(results, &mut io::sink()).map_err(|error| DatasetError::data(error.to_string()))?;
         // A repeated run adds no files but still publishes, because the earlier run with the same idempotency key may
         // have been killed before it published its files.
-        Ok(PendingCommit::new(move || if self.options.direct { Ok(()) } else { self.publish(&Manifest::default()) }))
+        Ok(PendingCommit::new(
+            move || if self.options.direct { Ok(()) } else { self.publish(&Manifest::default()).map(drop) },
+        ))
     }
 
     fn write_results(&mut self, results: &mut dyn Read) -> Result<(), DatasetError> {

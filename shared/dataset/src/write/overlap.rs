@@ -98,7 +98,7 @@ impl DatasetWriter {
             return Ok(NearbyData { outer: dataset_above(&self.dir), visible: Vec::new() });
         }
         let list = || self.dir.list_data(Selection::Visible, &self.splitter.partition_by);
-        let (outer, visible) = self.dir.read_both(|| dataset_above(&self.dir), list);
+        let (outer, visible) = self.dir.run_both(|| dataset_above(&self.dir), list);
         Ok(NearbyData { outer, visible: visible? })
     }
 
