@@ -82,8 +82,8 @@ impl SharedDirs {
         })
     }
 
-    /// Writes `segments` to `temporary` like [`Self::write`], but does not sync or rename the file. The kernel writes the
-    /// data to disk in the background.
+    /// Writes `segments` to `temporary` like [`Self::write`], but does not sync or rename the file. The kernel writes
+    /// the data to disk in the background.
     pub fn stage(
         &self,
         path: &Path,
