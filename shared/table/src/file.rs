@@ -4,7 +4,7 @@ use super::infer::csv_headers;
 use super::{BOM, GrowingFile, HEADER_BYTES_MAX, TableError};
 use quipu_columnar::Source;
 use quipu_spec::job::{FileVersion, TableFormat, TableSchema};
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
@@ -26,12 +26,21 @@ impl TableFile {
     /// # Errors
     /// The file's version differs from `version`.
     pub fn new(path: String, file: File, version: Option<FileVersion>) -> Result<Self, TableError> {
-        let (current, growing) = (version_of(&file)?, GrowingFile::find(&file)?);
-        let version = version.unwrap_or(current);
-        if version != current && growing.is_none() {
+        let metadata = file.metadata()?;
+        let current = Self::with_metadata(path, Arc::new(file), &metadata)?;
+        let version = version.unwrap_or(current.version);
+        if version != current.version && current.growing.is_none() {
             return Err(TableError::Changed);
         }
-        Ok(Self { path, file: Arc::new(file), version, growing })
+        Ok(Self { version, ..current })
+    }
+
+    /// Like [`Self::new`], but takes the expected version from `metadata`, which the caller has read from `file`.
+    ///
+    /// # Errors
+    /// The file can't be compared with those that are still being written.
+    pub fn with_metadata(path: String, file: Arc<File>, metadata: &Metadata) -> io::Result<Self> {
+        Ok(Self { path, growing: GrowingFile::find(&file)?, file, version: version_of(metadata) })
     }
 
     /// Returns the bytes that the file has so far. The caller must call [`Self::check`] after reading them.
@@ -60,7 +69,7 @@ impl TableFile {
     /// # Errors
     /// The file was written to.
     pub fn check(&self) -> Result<(), TableError> {
-        if self.growing.is_some() || version_of(&self.file)? == self.version {
+        if self.growing.is_some() || version_of(&self.file.metadata()?) == self.version {
             Ok(())
         } else {
             Err(TableError::Changed)
@@ -112,9 +121,8 @@ impl TableFile {
     }
 }
 
-fn version_of(file: &File) -> io::Result<FileVersion> {
-    let facts = file.metadata()?;
-    Ok(FileVersion::from_stat(facts.len(), facts.mtime(), facts.mtime_nsec()))
+fn version_of(metadata: &Metadata) -> FileVersion {
+    FileVersion::from_stat(metadata.len(), metadata.mtime(), metadata.mtime_nsec())
 }
 
 #[cfg(test)]

@@ -147,6 +147,15 @@ pub(super) fn find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize
     Err(DatasetError::Contended { root: Vec::from_iter(inputs.iter().map(|input| input.to_string_lossy())).join(", ") })
 }
 
+/// Returns a file's name without any leading `./`. `trim_start_matches` would build a searcher for each comparison.
+fn sort_name(file: &FoundFile) -> &str {
+    let mut name = file.name.as_str();
+    while let Some(rest) = name.strip_prefix("./") {
+        name = rest;
+    }
+    name
+}
+
 /// Makes one attempt to list the files of all inputs. Returns `None` if a dataset was overwritten during the listing.
 fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Result<Option<FoundTable>, DatasetError> {
     let count_max = files_max.saturating_mul(LISTED_FACTOR);
@@ -177,13 +186,11 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
             },
         }
     }
-    files.sort_by(|one, other| one.name.trim_start_matches("./").cmp(other.name.trim_start_matches("./")));
+    files.sort_by(|one, other| sort_name(one).cmp(sort_name(other)));
     // Two different names that are not valid UTF-8 can become equal after lossy conversion, so never treat those as
     // duplicates.
     let is_exact = |file: &FoundFile| !file.name.contains(char::REPLACEMENT_CHARACTER);
-    files.dedup_by(|one, other| {
-        is_exact(one) && one.name.trim_start_matches("./") == other.name.trim_start_matches("./")
-    });
+    files.dedup_by(|one, other| sort_name(one) == sort_name(other) && is_exact(one));
     let DatasetSnapshot { manifests, warnings, .. } = snapshot;
     let types = if is_one { WrittenTypes::default() } else { manifests.types() };
     Ok(Some(FoundTable { files, is_one, versions: manifests.versions(), types, warnings }))

@@ -399,6 +399,27 @@ mod tests {
         assert_eq!(types(&open(&[path], &given, &Cancel::default()).unwrap()), [("x", "float"), ("y", "string")]);
     }
 
+    #[test]
+    fn listed_files_have_canonical_paths() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        for name in ["table", "other"] {
+            fs::create_dir(at(name)).unwrap();
+            fs::write(at(name).join("é.csv"), "x\n1\n").unwrap();
+        }
+        for (link, target) in [("latest", "table"), ("table/a.csv", "../other/é.csv"), ("table/b", "../other")] {
+            std::os::unix::fs::symlink(target, at(link)).unwrap();
+        }
+        for input in ["table", "latest", "latest/.//**/*.csv"] {
+            let table = open(&[at(input)], &ReadOptions::default(), &Cancel::default()).unwrap();
+            assert_eq!(table.files(), 3);
+            for part in table.parts() {
+                let path = fs::canonicalize(&part.name).unwrap().display().to_string();
+                assert_eq!(part.place, PartLocation::Shared { path, version: None });
+            }
+        }
+    }
+
     fn gzip_file(directory: &Path) -> PathBuf {
         let path = directory.join("a.csv.gz");
         let mut out = flate2::write::GzEncoder::new(fs::File::create(&path).unwrap(), flate2::Compression::fast());

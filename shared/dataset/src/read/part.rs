@@ -15,13 +15,14 @@ use parking_lot::Mutex;
 use quipu_calc::table::columnar::{Source, is_arrow_stream};
 use quipu_calc::table::dataset::{PartBytes, PartOpener};
 use quipu_calc::table::{
-    INFER_ROWS_MAX, InferOptions, InferRules, Inferred, TableError, TableWarning, infer_columnar, infer_with,
-    quote_warning, read_sample, totals_warning,
+    INFER_ROWS_MAX, InferOptions, InferRules, Inferred, TableError, TableFile, TableWarning, infer_columnar,
+    infer_with, quote_warning, read_sample, totals_warning,
 };
 use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::{CountedRows, PartLocation, TablePart};
 use quipu_spec::job::TableFormat;
 use std::collections::HashMap;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -106,7 +107,7 @@ pub(super) struct PartReader<'a> {
     /// The type inference rules: index 0 for text files, and index 1 for spreadsheets.
     rules: [Arc<InferRules>; 2],
     /// The canonical paths of the directories of the files so far.
-    dirs: Mutex<HashMap<PathBuf, PathBuf>>,
+    dirs: Mutex<HashMap<OsString, PathBuf>>,
 }
 
 fn object_error(error: &io::Error) -> Option<&ObjectError> {
@@ -142,7 +143,7 @@ struct Begun {
     /// The location and the length, if workers can read the file in place.
     location: Option<(PartLocation, u64)>,
     /// The local file that `rest` reads.
-    local: Option<Arc<File>>,
+    local: Option<TableFile>,
 }
 
 impl<'a> PartReader<'a> {
@@ -152,31 +153,33 @@ impl<'a> PartReader<'a> {
     }
 
     /// Like [`fs::canonicalize`], but resolves each directory once, because that takes a system call for each level.
-    fn canonical(&self, path: &Path) -> io::Result<PathBuf> {
-        if is_memory_file(path) {
+    fn canonical(&self, path: &Path, may_be_link: bool) -> io::Result<PathBuf> {
+        let is_link = may_be_link && path.is_symlink();
+        if is_link && is_memory_file(path) {
             return Ok(path.to_owned());
         }
         let parts = path.parent().zip(path.file_name());
-        let Some((dir, name)) = parts.filter(|(dir, _)| !dir.as_os_str().is_empty() && !path.is_symlink()) else {
+        let Some((dir, name)) = parts.filter(|(dir, _)| !dir.as_os_str().is_empty() && !is_link) else {
             return fs::canonicalize(path);
         };
-        if let Some(known) = self.dirs.lock().get(dir) {
+        if let Some(known) = self.dirs.lock().get(dir.as_os_str()) {
             return Ok(known.join(name));
         }
         let canonical = fs::canonicalize(dir)?;
-        Ok(self.dirs.lock().entry(dir.to_owned()).or_insert(canonical).join(name))
+        Ok(self.dirs.lock().entry(dir.into()).or_insert(canonical).join(name))
     }
 
     fn begin(&self, origin: &FileOrigin) -> io::Result<Begun> {
         let mut local = None;
         let (mut rest, location): (Box<dyn Read + Send>, _) = match origin {
             FileOrigin::Stdin => (Box::new(io::stdin()), None),
-            FileOrigin::Path(path) => {
-                let file = local.insert(Arc::new(self.storage.folders.open(None, path)?));
-                let whole = || if self.options.shared { shared_path(path) } else { self.canonical(path) };
+            FileOrigin::Path { path, may_be_link } => {
+                let file = Arc::new(self.storage.folders.open(None, path)?);
+                let whole = || if self.options.shared { shared_path(path) } else { self.canonical(path, *may_be_link) };
                 let facts = file.metadata()?;
                 let location = if facts.is_file() { location_of(&whole()?).zip(Some(facts.len())) } else { None };
-                (Box::new(Arc::clone(file)), location)
+                local = Some(TableFile::with_metadata(String::new(), Arc::clone(&file), &facts)?);
+                (Box::new(file), location)
             }
             FileOrigin::Object(object) => {
                 let mut rest = Arc::new(Source::Ranges(self.storage.stores.open(object))).reader();
@@ -268,10 +271,8 @@ impl<'a> PartReader<'a> {
                 &head,
                 arrangement.delimiter(),
             )?;
-            drop(rest);
-            let kept =
-                if ready.options.format == TableFormat::Parquet { local.and_then(Arc::into_inner) } else { None };
-            let opened = kept.and_then(|file| PartBytes::from_file(file, None).ok());
+            let kept = if ready.options.format == TableFormat::Parquet { local } else { None };
+            let opened = kept.map(|file| PartBytes::File(Arc::new(file)));
             return Ok(ReadyPart { guesses: arrangement.guesses(&head), opened, ..ready });
         }
         if self.options.shared {
@@ -349,7 +350,10 @@ impl<'a> PartReader<'a> {
     pub(super) fn infer(&self, ready: &ReadyPart, rows: u64) -> Result<Inferred, TableError> {
         let bytes = ready.opened.clone().map_or_else(|| self.storage.open(&ready.part, None), Ok)?;
         if ready.options.format.is_columnar() {
-            return bytes.check(infer_columnar(ready.options.format, bytes.source()?));
+            let inferred = infer_columnar(ready.options.format, bytes.source()?);
+            // The row count of an `opened` file is used only for the version from before this read, so a change
+            // during the read is handled like a change after it.
+            return if inferred.is_ok() && ready.opened.is_some() { inferred } else { bytes.check(inferred) };
         }
         let source = Arc::new(bytes.source()?);
         let (head, is_whole) = read_sample(Arc::clone(&source).reader(), ready.options, rows)?;

@@ -9,6 +9,8 @@ use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ListScope, ObjectError, ObjectStores};
 use quipu_spec::dataset::{NO_VALUE, PinnedObject};
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use walkdir::{DirEntry, WalkDir};
@@ -28,13 +30,17 @@ pub(super) struct FoundFile {
 #[derive(Clone, Debug)]
 pub(super) enum FileOrigin {
     Stdin,
-    Path(PathBuf),
+    Path {
+        path: PathBuf,
+        /// False if a directory listing has shown that the file itself is not a symbolic link.
+        may_be_link: bool,
+    },
     Object(PinnedObject),
 }
 
 impl FoundFile {
     pub(super) fn at(path: PathBuf) -> Self {
-        Self { name: path.display().to_string(), origin: FileOrigin::Path(path) }
+        Self { name: path.display().to_string(), origin: FileOrigin::Path { path, may_be_link: true } }
     }
 
     pub(super) fn from_object(object: PinnedObject) -> Self {
@@ -43,6 +49,9 @@ impl FoundFile {
 
     /// Returns the `key=value` directories in the file's path.
     pub(super) fn partitions(&self) -> Vec<(String, Option<String>)> {
+        if !self.name.contains('=') {
+            return Vec::new();
+        }
         let decoded = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
         let dirs = self.name.rsplit_once('/').unwrap_or_default().0.split('/');
         let pairs = dirs.filter_map(|dir| dir.split_once('=')).filter(|(key, _)| !key.is_empty());
@@ -123,23 +132,35 @@ impl FilePattern {
         (is_on_the_way && !below.split('/').any(|name| self.hides(name))) || self.takes(below)
     }
 
+    /// Returns the path of an entry of [`Self::walk`] relative to the directory. Every entry starts with the directory
+    /// as it was written, so no components need to be compared.
+    fn relative<'p>(&self, path: &'p Path) -> &'p OsStr {
+        let root = if self.dir.is_empty() { "./" } else { &self.dir };
+        let bytes = path.as_os_str().as_bytes();
+        OsStr::from_bytes(bytes.strip_prefix(root.as_bytes()).unwrap_or(bytes))
+    }
+
     pub(super) fn walk(&self, count_max: usize) -> Result<Listing, DatasetError> {
         let root = Path::new(if self.dir.is_empty() { "." } else { &self.dir });
-        let below = |path: &Path| path.strip_prefix(root).unwrap_or(path).to_owned();
-        let leads_on = |path: &Path, depth| depth == 0 || self.leads_on(&below(path).to_string_lossy(), depth);
+        let leads_on = |path: &Path, depth| depth == 0 || self.leads_on(&self.relative(path).to_string_lossy(), depth);
         let entries = WalkDir::new(root).follow_links(true).into_iter();
         let (mut found, mut datasets) = (Vec::new(), BTreeSet::new());
         let enters = |entry: &DirEntry| {
             if entry.file_type().is_dir() {
-                datasets.extend(dataset_of(&below(entry.path()).to_string_lossy()));
+                datasets.extend(dataset_of(&self.relative(entry.path()).to_string_lossy()));
             }
             leads_on(entry.path(), entry.depth())
         };
         for entry in entries.filter_entry(enters) {
             match entry {
                 _ if found.len() == count_max => break,
-                Ok(entry) if entry.file_type().is_file() && self.takes(&below(entry.path()).to_string_lossy()) => {
-                    found.push(FoundFile::at(Path::new(&self.dir).join(below(entry.path()))));
+                Ok(entry)
+                    if entry.file_type().is_file() && self.takes(&self.relative(entry.path()).to_string_lossy()) =>
+                {
+                    let may_be_link = entry.path_is_symlink();
+                    let path = if self.dir.is_empty() { self.relative(entry.path()).into() } else { entry.into_path() };
+                    let name = path.to_string_lossy().into_owned();
+                    found.push(FoundFile { name, origin: FileOrigin::Path { path, may_be_link } });
                 }
                 Err(error) if error.path().is_none_or(|path| leads_on(path, error.depth())) => {
                     return Err(DatasetError::not_found(format!("list {}: {error}", root.display())));
@@ -206,5 +227,22 @@ impl FilePattern {
         let files = listed.filter(|object| object.bytes > 0).map(FoundFile::from_object).collect();
         let datasets = std::mem::take(&mut *datasets.lock());
         Ok(Listing { files, datasets })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relative_path_matches_strip_prefix() {
+        for dir in ["", "./", "/", "a/", "a//", "a/./", "../é/"] {
+            let pattern = FilePattern::parse(&format!("{dir}*")).unwrap();
+            let root = Path::new(if dir.is_empty() { "." } else { dir });
+            for below in [&b"a"[..], b".a", b"a/k=1/b", b"\xff"] {
+                let path = root.join(OsStr::from_bytes(below));
+                assert_eq!(pattern.relative(&path), path.strip_prefix(root).unwrap().as_os_str());
+            }
+        }
     }
 }

@@ -121,7 +121,7 @@ impl<'s> DatasetSnapshot<'s> {
                 Some(StoredFile { object: Some(object), .. }) => {
                     files.push(FoundFile { name, origin: FileOrigin::Object(object) });
                 }
-                Some(file) => files.push(FoundFile { name, origin: FileOrigin::Path(dir.at(&file.path).into()) }),
+                Some(file) => files.push(FoundFile { name, ..FoundFile::at(dir.at(&file.path).into()) }),
                 None => lost.push(name),
             }
         }
