@@ -387,7 +387,8 @@ fn drop_other_texts(parts: &mut Vec<InferredPart>, named: &[PathBuf]) -> Option<
 /// Checks for a file that shares no column with any other file. For CSV this is an error, because the file's first line
 /// may not be a header; for other formats it is a warning.
 fn check_related(parts: &[(&str, &Inferred)]) -> Result<Option<TableWarning>, DatasetError> {
-    let runs: Vec<_> = parts.chunk_by(|one, other| one.1.schema == other.1.schema).collect();
+    let runs: Vec<_> =
+        parts.chunk_by(|one, other| std::ptr::eq(one.1, other.1) || one.1.schema == other.1.schema).collect();
     let mut files_with: HashMap<String, usize> = HashMap::new();
     for run in &runs {
         for name in folded_names(run[0].1) {

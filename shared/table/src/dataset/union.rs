@@ -223,7 +223,9 @@ fn united_warnings<'p>(
     // for which no such file has been found yet.
     let mut unseen: BTreeSet<&str> = columns.0.iter().map(|column| column.name).collect();
     let mut lacking = HashMap::new();
-    for (name, part) in with_rows.chunk_by(|one, two| one.1.schema == two.1.schema).map(|run| run[0]) {
+    for (name, part) in
+        with_rows.chunk_by(|one, two| std::ptr::eq(one.1, two.1) || one.1.schema == two.1.schema).map(|run| run[0])
+    {
         let own: BTreeSet<&str> = names_of(part).map(|name| spellings.resolve(name)).collect();
         lacking.extend(unseen.difference(&own).map(|column| (*column, *name)));
         unseen.retain(|column| own.contains(column));
