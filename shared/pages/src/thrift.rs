@@ -263,6 +263,8 @@ impl<'a> Input<'a> {
         Ok((count as usize, head & 0x0f))
     }
 
+    // Inlined into the loops over fields and elements, most of which are numbers.
+    #[inline(always)]
     fn skip(&mut self, ty: u8, depth: usize) -> Result<(), ThriftError> {
         match ty {
             // A boolean field has no value bytes to skip: its type code is 1 for true and 2 for false.
@@ -274,6 +276,13 @@ impl<'a> Input<'a> {
                 let len = self.varint()?;
                 self.advance(len)
             }
+            13 => self.advance(16),
+            _ => self.skip_container(ty, depth),
+        }
+    }
+
+    fn skip_container(&mut self, ty: u8, depth: usize) -> Result<(), ThriftError> {
+        match ty {
             9 | 10 => {
                 let (count, element) = self.list()?;
                 for _ in 0..count {
@@ -297,7 +306,6 @@ impl<'a> Input<'a> {
                 Ok(())
             }
             12 => self.fields(depth + 1, |input, _, ty| input.skip(ty, depth + 1)),
-            13 => self.advance(16),
             _ => Err(bad("a field is of no known type")),
         }
     }
