@@ -258,7 +258,7 @@ impl Splitter {
         sink: SegmentSink<'_>,
     ) -> io::Result<()> {
         let header = groups()?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let empty = ParquetJoiner::join(&header, &[], self.codec)?.concat();
+        let empty = ParquetJoiner::join(&header, &[], self.codec)?;
         if self.partition_by.is_empty() {
             // Without partitions, copy the row groups exactly as the workers encoded them.
             let next = |held: &mut HeldRows<Bytes>| {
@@ -268,7 +268,13 @@ impl Splitter {
                 held.add(String::new(), [group.clone()], rows.cast_unsigned(), group.len());
                 Ok(true)
             };
-            return self.write_files(next, |held| ParquetJoiner::join(&header, &held, self.codec), 1, &empty, sink);
+            return self.write_files(
+                next,
+                |held| ParquetJoiner::join_segments(&header, &held, self.codec),
+                1,
+                &empty,
+                sink,
+            );
         }
         let schema = ParquetRecordBatchReaderBuilder::try_new(header.clone())?.schema().clone();
         let (keys, others) =

@@ -301,11 +301,19 @@ impl ParquetJoiner {
     }
 
     /// Concatenates the row groups of the Parquet files `header` and `groups`, which have no length prefixes. Returns
-    /// the file as consecutive segments, the last of which is the footer. They share the memory of `groups`.
+    /// the whole file.
     ///
     /// # Errors
     /// The bytes are not valid parts.
-    pub fn join(header: &Bytes, groups: &[Bytes], codec: Codec) -> io::Result<Vec<Bytes>> {
+    pub fn join(header: &Bytes, groups: &[Bytes], codec: Codec) -> io::Result<Vec<u8>> {
+        Ok(Self::join_segments(header, groups, codec)?.concat())
+    }
+
+    /// Like [`Self::join`], but returns consecutive segments that share the memory of `groups`. The last is the footer.
+    ///
+    /// # Errors
+    /// The bytes are not valid parts.
+    pub fn join_segments(header: &Bytes, groups: &[Bytes], codec: Codec) -> io::Result<Vec<Bytes>> {
         let mut joiner = Self::with_codec(codec);
         std::iter::once(header).chain(groups).try_for_each(|part| joiner.append(part)).map_err(broken)?;
         joiner.into_segments()
@@ -522,7 +530,7 @@ mod tests {
         for (count, codec) in (1..=all.len()).flat_map(|count| [(count, Codec::Snappy), (count, Codec::Zstd)]) {
             let parts = &all[..count];
             let expected = plain_join(parts, codec);
-            assert!(ParquetJoiner::join(&parts[0], &parts[1..], codec).unwrap().concat() == expected);
+            assert!(ParquetJoiner::join_segments(&parts[0], &parts[1..], codec).unwrap().concat() == expected);
             let mut joiner = ParquetJoiner::with_codec(codec);
             let mut streamed = Vec::new();
             for part in parts {
@@ -536,14 +544,14 @@ mod tests {
     #[test]
     fn joined_file_shares_only_parts_that_keep_their_codec() {
         let groups = [part(9, Codec::Snappy), part(9, Codec::Zstd)];
-        let _file = ParquetJoiner::join(&part(0, Codec::Snappy), &groups, Codec::Snappy).unwrap();
+        let _file = ParquetJoiner::join_segments(&part(0, Codec::Snappy), &groups, Codec::Snappy).unwrap();
         assert_eq!(groups.each_ref().map(Bytes::is_unique), [false, true]);
     }
 
     #[test]
     fn part_that_lacks_its_pages_is_an_error() {
         let whole = part(30_000, Codec::Snappy);
-        let error = ParquetJoiner::join(&whole.slice(whole.len() / 2..), &[], Codec::Snappy).unwrap_err();
+        let error = ParquetJoiner::join_segments(&whole.slice(whole.len() / 2..), &[], Codec::Snappy).unwrap_err();
         assert!(error.to_string().contains("outside its file"));
     }
 
@@ -564,7 +572,7 @@ mod tests {
 
     #[test]
     fn footer_of_a_joined_parquet_file_names_the_current_version() {
-        let file = Bytes::from(ParquetJoiner::join(&header(), &[], Codec::Snappy).unwrap().concat());
+        let file = Bytes::from(ParquetJoiner::join_segments(&header(), &[], Codec::Snappy).unwrap().concat());
         assert_eq!(created_by(&file), format!("quipu version {0} (build {0})", env!("CARGO_PKG_VERSION")));
     }
 }
