@@ -26,7 +26,7 @@ mod thrift;
 
 pub use charges::PageCharges;
 pub use codecs::Codec;
-pub use direct::{ChunkReader, DecodedCells, PageBuffers, Storage};
+pub use direct::{ChunkReader, DecodedCells, Storage};
 pub use encode::DecimalChunkWriter;
 pub use headers::{ChunkDamage, check_chunk};
 pub use kept::{Decoded, KeptPages};

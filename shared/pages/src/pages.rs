@@ -248,6 +248,10 @@ impl CheckedPages {
         Ok(Some(page))
     }
 
+    pub(super) fn is_in_memory(&self) -> bool {
+        matches!(*self.source.0, Source::Parts { .. })
+    }
+
     /// Returns the local file that holds the pages, if there is one.
     pub(super) fn file(&self) -> Option<&std::fs::File> {
         if let Source::File { file, .. } = &*self.source.0 { Some(file) } else { None }

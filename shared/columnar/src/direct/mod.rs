@@ -14,7 +14,7 @@ use arrow_schema::DataType;
 use parquet::basic::Encoding;
 use parquet::file::metadata::ColumnChunkMetaData;
 use quipu_kernel::columns::make_canonical;
-use quipu_pages::{CheckedPages, ChunkReader, DecodedCells, PageBuffers, PageCharges, Storage};
+use quipu_pages::{CheckedPages, ChunkReader, DecodedCells, PageCharges, Storage};
 use quipu_spec::block::Column;
 use quipu_spec::job::{TableColumn, TableFormat};
 use quipu_table_base::{STRING_CELL_BYTES_MAX, TableError, shorten};
@@ -40,7 +40,6 @@ pub(super) struct DirectColumn {
     charges: Arc<PageCharges>,
     /// The open column chunk, with the number of its row group.
     chunk: Option<(usize, ChunkReader)>,
-    scratch: PageBuffers,
 }
 
 impl DirectColumn {
@@ -77,7 +76,6 @@ impl DirectColumn {
             gaps,
             charges,
             chunk: None,
-            scratch: PageBuffers::default(),
         })
     }
 
@@ -93,9 +91,7 @@ impl DirectColumn {
             })),
             _ if self.storage != Storage::Text => Ok(true),
             _ if groups.len() != 1 || self.gaps.iter().any(|gap| gap.contains(&rows.start)) => Ok(false),
-            _ => {
-                self.guarded(|this| Ok(this.open(groups.start)?.0.longest_text_bound() <= STRING_CELL_BYTES_MAX as u64))
-            }
+            _ => self.guarded(|this| Ok(this.open(groups.start)?.longest_text_bound() <= STRING_CELL_BYTES_MAX as u64)),
         }
     }
 
@@ -104,12 +100,14 @@ impl DirectColumn {
         let groups = if self.storage == Storage::Text { self.groups.clone() } else { 0..0 };
         // Visit the row groups in reverse, so that the column chunk left open is the first one that will be read.
         groups.rev().all(|group| {
-            let is_short = |this: &mut Self| {
-                let (chunk, scratch) = this.open(group)?;
-                chunk.has_short_texts(super::ROW_BYTES_AT_ONCE, scratch)
-            };
+            let is_short = |this: &mut Self| this.open(group)?.has_short_texts(super::ROW_BYTES_AT_ONCE);
             covers(&self.gaps, &self.file.rows_of_group(group)) || self.guarded(is_short).unwrap_or(false)
         })
+    }
+
+    /// Returns whether the rest of the column is in memory.
+    pub(super) fn is_in_memory(&self) -> bool {
+        self.chunk.as_ref().is_some_and(|(group, chunk)| group + 1 == self.groups.end && chunk.is_in_memory())
     }
 
     /// Replaces `values` and `nulls` with the cells of `rows`, or only the cells at `offsets` within `rows`. Successive
@@ -162,15 +160,14 @@ impl DirectColumn {
             if gap.start <= next {
                 out.nulls.resize(out.nulls.len() + count, true);
             } else if count > 0 {
-                let (chunk, scratch) = self.open(group)?;
-                chunk.read(next..end, (rows.start, own), scratch, out)?;
+                self.open(group)?.read(next..end, (rows.start, own), out)?;
             }
             next = end;
         }
         Ok(())
     }
 
-    fn open(&mut self, number: usize) -> parquet::errors::Result<(&mut ChunkReader, &mut PageBuffers)> {
+    fn open(&mut self, number: usize) -> parquet::errors::Result<&mut ChunkReader> {
         let chunk = match self.chunk.take_if(|(open, _)| *open == number) {
             Some(open) => open,
             None => {
@@ -191,7 +188,7 @@ impl DirectColumn {
                 (number, ChunkReader::new(pages, self.storage, is_optional, self.text_bytes_max, first))
             }
         };
-        Ok((&mut self.chunk.insert(chunk).1, &mut self.scratch))
+        Ok(&mut self.chunk.insert(chunk).1)
     }
 
     fn guarded<T>(&mut self, read: impl FnOnce(&mut Self) -> parquet::errors::Result<T>) -> Result<T, TableError> {

@@ -41,6 +41,8 @@ pub(super) struct FileScan {
     /// The types of the file's columns.
     types: SchemaRef,
     check: Option<ReadCheck>,
+    /// Whether the file has been checked after its last access.
+    is_verified: bool,
     /// The current segment. Like the other row numbers here, it is counted within the file.
     segment: Range<u64>,
     end: u64,
@@ -71,6 +73,7 @@ impl FileScan {
             origins: slice.origins,
             types,
             check: slice.check,
+            is_verified: false,
             segment: start..start,
             end,
             decoded_rows: start..start,
@@ -105,6 +108,7 @@ impl FileScan {
     pub(super) fn advance(&mut self, plan: &ScanPlan, len: usize) -> Result<(), TableError> {
         let advanced = self.next_segment(plan, len);
         self.checked(advanced)?;
+        self.is_verified = self.is_finished() && self.sources.is_in_memory();
         if self.is_finished() && !self.may_defer {
             self.sources.close();
             self.check = None;
@@ -251,9 +255,13 @@ impl FileScan {
         }
     }
 
-    /// Checks that the file has not changed, after a failed read and after each read of the last segment.
+    /// Checks that the file has not changed, after a failed read and after each access for the last segment.
     fn checked<T>(&self, read: Result<T, TableError>) -> Result<T, TableError> {
-        if read.is_err() || self.is_finished() { checked(self.check.as_ref(), read) } else { read }
+        if read.is_err() || (self.is_finished() && !self.is_verified) {
+            checked(self.check.as_ref(), read)
+        } else {
+            read
+        }
     }
 }
 

@@ -109,6 +109,12 @@ impl ColumnSources {
         Ok(Self { arrays, inputs, arrow, gaps })
     }
 
+    /// Returns whether no deferred column needs to access the file any more.
+    pub(super) fn is_in_memory(&self) -> bool {
+        self.inputs.iter().flatten().all(DirectColumn::is_in_memory)
+            && !self.arrays.iter().any(|source| matches!(source, ArraySource::Deferred(_)))
+    }
+
     /// Drops the decoders, and with them their handles of the file.
     pub(super) fn close(&mut self) {
         self.arrow = None;

@@ -140,6 +140,21 @@ fn file_that_changes_before_a_deferred_read_is_reported() {
 }
 
 #[test]
+fn file_is_checked_again_only_after_another_access() {
+    let batch = RecordBatch::try_from_iter([("c", Arc::new(Int64Array::from(vec![1; 6_000])) as ArrayRef)]).unwrap();
+    // With the smaller row groups, the last block opens another column chunk.
+    for (group_rows, expected) in [(6_000, 1), (5_000, 2)] {
+        let bytes = written(&batch, WriterProperties::builder().set_max_row_group_row_count(Some(group_rows)).build());
+        let (checked, checks) = std::sync::mpsc::channel();
+        let check: ReadCheck = Box::new(move |read| read.map(|()| checked.send(()).unwrap()));
+        let files = vec![FileSlice { check: Some(check), ..slice(&bytes, 1) }];
+        let mut reader = dataset(files, &schema(&bytes), &[0], Decode::Wanted);
+        while reader.next_block(&mut Block::default()).unwrap().is_some() {}
+        assert_eq!(checks.try_iter().count(), expected);
+    }
+}
+
+#[test]
 fn tiny_files_of_a_block_do_not_stay_open() {
     let (bytes, handle) = (one_column(Arc::new(Int64Array::from(vec![1]))), Arc::new(()));
     let file = |handle: Arc<()>| {

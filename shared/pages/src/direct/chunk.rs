@@ -14,6 +14,7 @@ use parquet::column::page::{Page, PageReader};
 use parquet::errors::{ParquetError, Result};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Column, TextList, Texts, keep_rows};
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,9 +33,14 @@ impl From<Damaged> for ParquetError {
     }
 }
 
-/// Buffers that are reused from block to block.
+thread_local! {
+    /// All columns and files that a thread reads share these, so they are allocated once and stay in the CPU cache.
+    static SCRATCH: RefCell<PageBuffers> = RefCell::default();
+}
+
+/// Temporary buffers, each for the rows of at most one block.
 #[derive(Default)]
-pub struct PageBuffers {
+struct PageBuffers {
     flags: Vec<bool>,
     value_picks: Vec<u32>,
     indexes: Vec<u32>,
@@ -103,6 +109,20 @@ impl ChunkReader {
     /// Decodes `rows` and appends them to `out`. If `picks` is given, only the rows `base + pick` are appended. The
     /// reader only moves forward, so `rows` must not start before the end of the previous call's range.
     pub fn read(
+        &mut self,
+        rows: Range<u64>,
+        (base, picks): (u64, Option<&[u32]>),
+        out: &mut DecodedCells<'_>,
+    ) -> Result<()> {
+        SCRATCH.with_borrow_mut(|scratch| self.read_with(rows, (base, picks), scratch, out))
+    }
+
+    /// Returns whether all pages are in memory, so that reading rows does not access the file.
+    pub fn is_in_memory(&self) -> bool {
+        self.pages.is_in_memory()
+    }
+
+    fn read_with(
         &mut self,
         rows: Range<u64>,
         (base, mut picks): (u64, Option<&[u32]>),
@@ -350,7 +370,7 @@ impl ChunkReader {
     }
 
     /// Returns whether the strings of a block take at most about `block_bytes`. Call it before reading any row.
-    pub fn has_short_texts(&mut self, block_bytes: u64, scratch: &mut PageBuffers) -> Result<bool> {
+    pub fn has_short_texts(&mut self, block_bytes: u64) -> Result<bool> {
         let row_bytes = block_bytes / BLOCK_ROWS;
         if self.longest_text_bound() <= row_bytes {
             return Ok(true);
@@ -360,7 +380,7 @@ impl ChunkReader {
         }
         if self.pages.next_rows() == Some(None) {
             let page = self.pages.get_next_page()?.ok_or(Damaged)?;
-            self.dictionary = self.dictionary_of(page, false, scratch)?;
+            self.dictionary = SCRATCH.with_borrow_mut(|scratch| self.dictionary_of(page, false, scratch))?;
         }
         let Dictionary::Texts(entries, _) = &self.dictionary else { return Ok(true) };
         Ok(entries.parts().1.iter().all(|(start, end)| (end - start) as u64 <= row_bytes))

@@ -8,6 +8,6 @@ mod stored_texts;
 mod tests;
 mod values;
 
-pub use chunk::{ChunkReader, PageBuffers};
+pub use chunk::ChunkReader;
 pub use nulls::DecodedCells;
 pub use values::Storage;
