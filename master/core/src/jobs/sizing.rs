@@ -103,7 +103,9 @@ impl Admission {
         } else if writes_files {
             (INITIAL_SHARD_FILES * plan.granule, SHARD_FILES_MAX * plan.granule)
         } else if plan.shard_rows_max == u64::MAX {
-            (plan.initial_rows, u64::MAX)
+            // Every further shard repeats most groups in a run that other workers must fetch.
+            let factor = if spec.sink.is_some() && groups_all_rows(spec) { EVEN_ROWS_FACTOR } else { 1 };
+            (factor * plan.initial_rows, u64::MAX)
         } else {
             return plan;
         };
