@@ -97,7 +97,9 @@ impl FilePattern {
     pub(super) fn parse(text: &str) -> Result<Self, DatasetError> {
         let Some(wildcard) = text.find(WILDCARDS) else { return Ok(Self::dir(text)) };
         let (dir, rest) = text.split_at(text[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
-        let glob = GlobBuilder::new(rest.trim_end_matches('/')).literal_separator(true).build();
+        // Listed paths have no empty segments and no `.`.
+        let segments = Vec::from_iter(rest.split('/').filter(|segment| !matches!(*segment, "" | ".")));
+        let glob = GlobBuilder::new(&segments.join("/")).literal_separator(true).build();
         let glob =
             glob.map_err(|error| DatasetError::options(format!("{text} is not a valid pattern: {}", error.kind())))?;
         Ok(Self { dir: dir.to_owned(), glob: Some(glob.compile_matcher()) })
@@ -233,6 +235,15 @@ impl FilePattern {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn redundant_separators_after_a_wildcard_are_ignored() {
+        for text in ["d/*//*.csv", "d/*/./*.csv", "d/*/."] {
+            let pattern = FilePattern::parse(text).unwrap();
+            assert!(pattern.takes("a/b.csv"), "{text}");
+            assert!(!pattern.takes("a/.b.csv"), "{text}");
+        }
+    }
 
     #[test]
     fn relative_path_matches_strip_prefix() {
