@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 /// Polling interval for the leadership, which is also checked on every change of the vote.
 pub(crate) const PERIOD: Duration = Duration::from_millis(100);
-/// Polling interval while this master leads. A poll then only detects a lost quorum or a hung disk, which take seconds.
+/// The longest polling interval while this master leads. A poll then only detects an expired lease or a hung disk.
 const LEADING_PERIOD: Duration = Duration::from_millis(300);
 /// Polling interval while there is no leader.
 const ELECTION_PERIOD: Duration = Duration::from_millis(10);
@@ -139,7 +139,7 @@ pub(crate) async fn follow(
         let period = match now {
             Lead::Unknown => ELECTION_PERIOD,
             Lead::Elsewhere(_) => PERIOD,
-            Lead::Here { .. } => LEADING_PERIOD,
+            Lead::Here { .. } => LEADING_PERIOD.min(lease / 4),
         };
         tokio::select! {
             changed = role_changed(&mut roles, &mut role) => if changed.is_err() {
