@@ -27,7 +27,7 @@ mod thrift;
 pub use charges::PageCharges;
 pub use codecs::Codec;
 pub use direct::{ChunkReader, DecodedCells, Storage};
-pub use encode::DecimalChunkWriter;
+pub use encode::ChunkWriter;
 pub use headers::{ChunkDamage, check_chunk};
 pub use kept::{Decoded, KeptPages};
 pub use legacy::{decode_footer, without_bounds};

@@ -10,7 +10,7 @@ use arrow_array::{Array, ArrayRef, RecordBatch};
 use parking_lot::Mutex;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
-use quipu_spec::block::{Block, Column, Values};
+use quipu_spec::block::{Block, Column, Texts, Values};
 use quipu_spec::job::{Scalar, TableFormat, TableSchema};
 use quipu_table::columnar::{ColumnarFile, ColumnarReader, KeptPages, RowsRequest, Source, unfolded_bytes, unpack};
 use quipu_table::dataset::OpenParts;
@@ -358,7 +358,11 @@ impl<R: Rows> Rows for RowsInColumns<R> {
 
 pub(super) fn column_bytes(column: &Column) -> u64 {
     let texts = match column {
-        Column::String(texts) => texts.iter().map(str::len).sum::<usize>(),
+        Column::String(Texts::Plain(list)) => list.parts().1.iter().map(|(start, end)| end - start).sum::<usize>(),
+        Column::String(Texts::Coded { dictionary, codes }) => {
+            let (_, spans) = dictionary.parts();
+            codes.iter().map(|code| spans[*code as usize]).map(|(start, end)| end - start).sum()
+        }
         Column::Mixed(values) => values.iter().map(scalar_bytes).sum(),
         Column::Decimal(values) => values.len() * size_of::<i64>(),
         Column::Int(_) | Column::Float(_) | Column::Boolean(_) | Column::Date(_) | Column::Timestamp(_) => 0,

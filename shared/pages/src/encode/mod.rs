@@ -1,7 +1,10 @@
-//! Encodes the pages of 16-byte decimals, the type of every computed decimal. The `parquet` crate makes a
-//! reference-counted buffer for each of them, and compares these byte by byte.
+//! Encodes the column chunks of flat numbers and strings. The result has the bytes of the `parquet` crate's writer,
+//! because `--verify` compares what workers of different releases have encoded.
 
-mod decimals;
+mod chunk;
 mod hybrid;
+mod numbers;
+mod texts;
+mod values;
 
-pub use decimals::DecimalChunkWriter;
+pub use chunk::ChunkWriter;

@@ -78,7 +78,7 @@ impl CopyingWriter {
                 let batch = self.encoded.convert_all_rows(batch, values).map_err(ParquetError::from)?;
                 let open = match &mut self.open {
                     Some(open) => open,
-                    none => none.insert(RowGroupWriter::new(self.encoded.schema())?),
+                    none => none.insert(RowGroupWriter::new(self.encoded.schema(), Codec::Snappy)?),
                 };
                 open.write(&batch.slice((start - rows.start) as usize, (end - start) as usize))?;
             }

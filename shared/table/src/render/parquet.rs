@@ -23,7 +23,7 @@ use parquet::schema::types::ColumnDescPtr;
 use quipu_columnar::{
     Codec, converted, encode_types, output_types, parquet_schemas, with_categoricals, with_parquet_units,
 };
-use quipu_pages::without_bounds;
+use quipu_pages::{ChunkWriter, without_bounds};
 use quipu_spec::BLOCK_ROWS;
 use std::io::{self, Write};
 use std::ops::Range;
@@ -34,9 +34,6 @@ use std::sync::Arc;
 const GROUP_BLOCKS_MAX: u64 = 30;
 /// Maximum number of cells per row group, so tables with more columns have smaller groups.
 const GROUP_CELLS_MAX: u64 = 8 * 1024 * 1024;
-/// Maximum size of a column's dictionary in a row group. Beyond this size the column falls back to plain encoding,
-/// because hashing values that rarely repeat takes several times as long as writing them.
-const DICTIONARY_BYTES_MAX: usize = 64 * 1024;
 /// Size of each part's length prefix.
 const LENGTH_BYTES: usize = 8;
 /// Maximum size of a part. A larger length prefix is taken as corruption.
@@ -61,7 +58,7 @@ pub(super) fn properties(codec: Codec) -> WriterProperties {
         .set_compression(codec.to_parquet())
         .set_statistics_enabled(EnabledStatistics::Chunk)
         .set_offset_index_disabled(true)
-        .set_dictionary_page_size_limit(DICTIONARY_BYTES_MAX)
+        .set_dictionary_page_size_limit(ChunkWriter::DICTIONARY_BYTES_MAX)
         .set_max_row_group_row_count(None)
         .build()
 }
@@ -177,7 +174,7 @@ impl ParquetGroups {
         }
         let group = match &mut self.group {
             Some(group) => group,
-            none => none.insert(RowGroupWriter::new(&self.schema)?),
+            none => none.insert(RowGroupWriter::new(&self.schema, Codec::Snappy)?),
         };
         group.write(batch)
     }
@@ -329,12 +326,22 @@ impl ParquetJoiner {
         let names = schema.fields().iter().map(|field| field.name().as_str()).collect();
         let schema = output_types(metadata, schema.fields().to_vec(), &names);
         let rows = group_rows(schema.fields().len()) as usize;
-        let properties = properties(codec).into_builder().set_max_row_group_row_count(Some(rows)).build();
         let mut joiner = Self::default();
-        let encode = || {
-            let mut writer = writer(&schema, properties)?;
-            batches.iter().try_for_each(|batch| writer.write(&in_parquet_units(batch)?))?;
-            joiner.append(&writer.into_inner()?.into())
+        let mut encode = || {
+            let mut group = RowGroupWriter::new(&schema, codec)?;
+            for batch in batches {
+                let mut start = 0;
+                while start < batch.num_rows() {
+                    if group.rows() == rows {
+                        joiner.append(&group.finish()?.0.into())?;
+                        group = RowGroupWriter::new(&schema, codec)?;
+                    }
+                    let len = (rows - group.rows()).min(batch.num_rows() - start);
+                    group.write(&batch.slice(start, len))?;
+                    start += len;
+                }
+            }
+            joiner.append(&group.finish()?.0.into())
         };
         encode().map_err(broken)?;
         joiner.finish()

@@ -1,0 +1,193 @@
+//! Encodes ints, floats, times and decimals.
+
+use super::values::{EncodedValues, ValueEncoder};
+use arrow_array::Array;
+use arrow_array::cast::AsArray;
+use arrow_array::types::Decimal128Type;
+use bytemuck::Pod;
+use parquet::file::metadata::ColumnChunkMetaDataBuilder;
+use parquet::file::statistics::{Statistics, ValueStatistics};
+use std::hash::Hash;
+use std::ops::Range;
+
+/// A physical type of Parquet with a fixed width.
+pub(super) trait StoredNumber: Pod + Send {
+    /// An int that identifies a value, and has the order of the statistics.
+    type Key: Copy + Hash + Ord + Send;
+
+    fn key(self) -> Self::Key;
+
+    fn is_nan(self) -> bool {
+        false
+    }
+
+    /// Converts the units of a decimal whose precision fits this type.
+    fn from_units(units: i128) -> Self;
+
+    /// Returns the value in the byte order of Parquet.
+    fn stored(self) -> Self;
+
+    fn statistics(bounds: Option<[Self::Key; 2]>, nulls: u64, nans: u64) -> Statistics;
+}
+
+fn value_statistics<K, T>(bounds: Option<[K; 2]>, nulls: u64, convert: fn(K) -> T) -> ValueStatistics<T> {
+    let (min, max) = bounds.map(|[min, max]| (convert(min), convert(max))).unzip();
+    ValueStatistics::new(min, max, None, Some(nulls), false)
+}
+
+macro_rules! stored_int {
+    ($int:ty, $order:ident, $variant:ident, $bound:expr) => {
+        impl StoredNumber for $int {
+            type Key = Self;
+
+            fn key(self) -> Self {
+                self
+            }
+
+            fn from_units(units: i128) -> Self {
+                units as Self
+            }
+
+            fn stored(self) -> Self {
+                self.$order()
+            }
+
+            fn statistics(bounds: Option<[Self; 2]>, nulls: u64, _: u64) -> Statistics {
+                Statistics::$variant(value_statistics(bounds, nulls, $bound).with_backwards_compatible_min_max(true))
+            }
+        }
+    };
+}
+
+stored_int!(i32, to_le, Int32, |int| int);
+stored_int!(i64, to_le, Int64, |int| int);
+stored_int!(i128, to_be, FixedLenByteArray, |int| int.to_be_bytes().to_vec().into());
+
+/// Maps the bits of a float to an int in the IEEE 754 total order, and back.
+fn total_order(bits: i64) -> i64 {
+    bits ^ ((bits >> 63) & i64::MAX)
+}
+
+impl StoredNumber for f64 {
+    type Key = i64;
+
+    fn key(self) -> i64 {
+        total_order(self.to_bits().cast_signed())
+    }
+
+    fn is_nan(self) -> bool {
+        self.is_nan()
+    }
+
+    fn from_units(_: i128) -> Self {
+        unreachable!("decimals are stored as ints")
+    }
+
+    fn stored(self) -> Self {
+        Self::from_bits(self.to_bits().to_le())
+    }
+
+    fn statistics(bounds: Option<[i64; 2]>, nulls: u64, nans: u64) -> Statistics {
+        let typed = value_statistics(bounds, nulls, |key| Self::from_bits(total_order(key).cast_unsigned()));
+        Statistics::Double(typed.with_nan_count(bounds.map(|_| nans)))
+    }
+}
+
+pub(super) struct NumberEncoder<T: StoredNumber> {
+    indexes: foldhash::HashMap<T::Key, u16>,
+    /// The least and the greatest value other than NaN.
+    bounds: Option<[T::Key; 2]>,
+    /// The bounds of the NaNs, which are written if the chunk has no other value.
+    nan_bounds: Option<[T::Key; 2]>,
+    nans: u64,
+}
+
+fn widen<K: Copy + Ord>(bounds: &mut Option<[K; 2]>, mut keys: impl Iterator<Item = K>) {
+    let first = bounds.or_else(|| keys.next().map(|key| [key; 2]));
+    *bounds = first.map(|first| keys.fold(first, |[min, max], key| [min.min(key), max.max(key)]));
+}
+
+impl<T: StoredNumber> NumberEncoder<T> {
+    pub(super) fn boxed() -> Box<dyn ValueEncoder> {
+        Box::new(Self { indexes: foldhash::HashMap::default(), bounds: None, nan_bounds: None, nans: 0 })
+    }
+
+    fn push_values(&mut self, values: &[T], out: &mut EncodedValues) {
+        let nans = values.iter().filter(|value| value.is_nan());
+        if let count @ 1.. = nans.clone().count() {
+            self.nans += count as u64;
+            widen(&mut self.nan_bounds, nans.map(|nan| nan.key()));
+        }
+        if out.is_plain {
+            return self.write_plain(values, &mut out.plain);
+        }
+        let mut new = Vec::new();
+        out.indexes.extend(
+            values
+                .iter()
+                .map(|value| self.indexes.get(&value.key()).copied().unwrap_or_else(|| self.insert(*value, &mut new))),
+        );
+        out.entries += new.len() as u16;
+        self.write_plain(&new, &mut out.dictionary);
+    }
+
+    #[cold]
+    fn insert(&mut self, value: T, new: &mut Vec<T>) -> u16 {
+        let index = self.indexes.len() as u16;
+        self.indexes.insert(value.key(), index);
+        new.push(value);
+        index
+    }
+
+    /// Every distinct value passes through here, so repeated entries of the dictionary cost no comparisons.
+    fn write_plain(&mut self, values: &[T], out: &mut Vec<u8>) {
+        widen(&mut self.bounds, values.iter().filter(|value| !value.is_nan()).map(|value| value.key()));
+        let start = out.len();
+        out.resize(start + size_of_val(values), 0);
+        for (bytes, value) in out[start..].chunks_exact_mut(size_of::<T>()).zip(values) {
+            bytes.copy_from_slice(bytemuck::bytes_of(&value.stored()));
+        }
+    }
+}
+
+impl<T: StoredNumber> ValueEncoder for NumberEncoder<T> {
+    fn count_within(&self, _: &dyn Array, _: Range<usize>, bytes: usize) -> usize {
+        // For byte arrays, the `parquet` crate includes the value that exceeds the limit.
+        let is_byte_array = size_of::<T>() == size_of::<i128>();
+        (bytes / size_of::<T>() + usize::from(is_byte_array)).max(1)
+    }
+
+    fn push(&mut self, array: &dyn Array, rows: Range<usize>, out: &mut EncodedValues) {
+        let (data, narrowed);
+        let values: &[T] = match array.as_primitive_opt::<Decimal128Type>() {
+            Some(decimals) if size_of::<T>() < size_of::<i128>() => {
+                narrowed = Vec::from_iter(decimals.values()[rows.clone()].iter().copied().map(T::from_units));
+                &narrowed
+            }
+            _ => {
+                data = array.to_data();
+                &bytemuck::cast_slice(&data.buffers()[0][..rows.end * size_of::<T>()])[rows.start..]
+            }
+        };
+        match array.nulls().map(|all| all.inner().slice(rows.start, rows.len())) {
+            Some(valid) => {
+                let mut dense = Vec::with_capacity(rows.len());
+                dense.extend(valid.set_indices().map(|row| values[row]));
+                self.push_values(&dense, out);
+            }
+            None => self.push_values(values, out),
+        }
+    }
+
+    fn drop_dictionary(&mut self) {
+        self.indexes = foldhash::HashMap::default();
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.indexes.capacity() * size_of::<(T::Key, u16)>()
+    }
+
+    fn add_statistics(&self, chunk: ColumnChunkMetaDataBuilder, nulls: u64) -> ColumnChunkMetaDataBuilder {
+        chunk.set_statistics(T::statistics(self.bounds.or(self.nan_bounds), nulls, self.nans))
+    }
+}
