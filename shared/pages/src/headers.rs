@@ -1,21 +1,23 @@
 //! Scans and checks the page headers of a column chunk, without decompressing a page.
 
 use super::charges::PageCharges;
+use super::layout::PageLayout;
 use super::literals::LITERAL_BYTES_MIN;
 use super::source::SharedSource;
 use super::thrift::{PageHeader, ThriftError};
 use super::{PAGE_HEADER_BYTES_MAX, general};
+use bytes::Buf;
 use parquet::basic::Compression;
+use parquet::column::page::Page;
 use parquet::errors::Result;
 use parquet::file::metadata::ColumnChunkMetaData;
-use parquet::file::page_index::offset_index::PageLocation;
 use quipu_kernel::budget::Charge;
 use std::collections::VecDeque;
 
 /// Size of the first read of a page header, which suffices for most headers.
 const HEADER_BYTES_GUESS: usize = 512;
 /// Bytes of memory per page in the page index that is built for a column chunk.
-const FACTS_BYTES: u64 = (size_of::<PageFacts>() + size_of::<PageLocation>()) as u64;
+const FACTS_BYTES: u64 = size_of::<PageFacts>() as u64;
 
 /// The needed fields of a page header. They are stored compactly, because a file may have millions of pages.
 #[derive(Clone, Copy, Debug)]
@@ -27,9 +29,37 @@ pub(super) struct PageFacts {
     pub(super) values: u32,
     pub(super) is_data: bool,
     pub(super) has_indexes: bool,
-    /// The length of the page header if the page is a candidate for streaming: its body may consist only of Snappy
-    /// literals, and it has no checksum to verify. Otherwise 0.
-    pub(super) literals_at: u16,
+    /// Whether the page is a candidate for streaming: its body may consist only of Snappy literals, and it has no
+    /// checksum to verify.
+    pub(super) may_be_literals: bool,
+    pub(super) header_len: u32,
+    checksum: Option<u32>,
+    layout: Option<PageLayout>,
+}
+
+impl PageFacts {
+    /// Returns the page's layout. An invalid one is an error only for a reader that needs the page.
+    pub(super) fn layout(&self) -> Result<PageLayout> {
+        self.layout.ok_or_else(|| general("a page has a damaged header or an unknown encoding"))
+    }
+
+    /// Reads the page and verifies its checksum, without decompressing it.
+    pub(super) fn read(&self, source: &SharedSource) -> Result<Page> {
+        let layout = self.layout()?;
+        // The header is included because the body may be empty, and HTTP has no empty ranges.
+        let mut body = source.0.read(self.offset, self.size as usize).map_err(|error| general(error.to_string()))?;
+        body.advance(self.header_len as usize);
+        if self.checksum.is_some_and(|checksum| checksum != crc32(&body)) {
+            return Err(general("Page CRC checksum mismatch"));
+        }
+        Ok(layout.page(body, self.values))
+    }
+}
+
+fn crc32(bytes: &[u8]) -> u32 {
+    let mut crc = flate2::Crc::new();
+    crc.update(bytes);
+    crc.sum()
 }
 
 /// Scans the headers of a chunk's pages.
@@ -72,7 +102,10 @@ pub(super) fn walk(
             values: narrow(header.values),
             is_data: header.is_data(),
             has_indexes: header.has_indexes,
-            literals_at: if may_be_literals { header.header_len.try_into().unwrap_or(0) } else { 0 },
+            may_be_literals,
+            header_len: header.header_len as u32,
+            checksum: header.checksum,
+            layout: header.layout,
         });
         at += size;
     }
@@ -100,12 +133,8 @@ pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result
     while !bytes.is_empty() {
         let header = PageHeader::read(bytes).map_err(|_| ChunkDamage::Header)?;
         let page = bytes.split_off(..header.header_len + header.compressed as usize).ok_or(ChunkDamage::Header)?;
-        if let Some(checksum) = header.checksum {
-            let mut crc = flate2::Crc::new();
-            crc.update(&page[header.header_len..]);
-            if crc.sum() != checksum {
-                return Err(ChunkDamage::Checksum);
-            }
+        if header.checksum.is_some_and(|checksum| checksum != crc32(&page[header.header_len..])) {
+            return Err(ChunkDamage::Checksum);
         }
         if header.is_data() {
             values = values.saturating_add(header.values);
@@ -114,18 +143,6 @@ pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result
         }
     }
     if values == chunk.num_values() { Ok(dictionary_bytes) } else { Err(ChunkDamage::Header) }
-}
-
-/// Returns the location and the first row of each data page.
-pub(super) fn locations(pages: &VecDeque<PageFacts>) -> Result<Vec<PageLocation>> {
-    let mut first_row_index = 0_i64;
-    let mut locations = Vec::with_capacity(pages.len());
-    for page in pages.iter().filter(|page| page.is_data) {
-        let compressed_page_size = i32::try_from(page.size).map_err(|error| general(error.to_string()))?;
-        locations.push(PageLocation { offset: page.offset.cast_signed(), compressed_page_size, first_row_index });
-        first_row_index = first_row_index.saturating_add(page.values.into());
-    }
-    Ok(locations)
 }
 
 fn read_header(source: &SharedSource, at: u64, end: u64) -> Result<PageHeader> {

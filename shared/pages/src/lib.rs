@@ -16,6 +16,7 @@ mod direct;
 mod encode;
 mod headers;
 mod kept;
+mod layout;
 mod legacy;
 mod levels;
 mod literals;

@@ -10,8 +10,9 @@ use super::charges::PageCharges;
 use super::codecs::decompress;
 use super::deltas::wrapped_deltas;
 use super::general;
-use super::headers::{PageFacts, locations, walk};
+use super::headers::{PageFacts, walk};
 use super::kept::Decoded;
+use super::layout::PageLayout;
 use super::levels::{longest_record, longest_text};
 use super::literals::{LiteralReader, TAG_BYTES_MAX};
 use super::source::{SharedSource, Source};
@@ -20,7 +21,6 @@ use parquet::basic::{Compression, Encoding, Type};
 use parquet::column::page::{Page, PageMetadata, PageReader};
 use parquet::errors::Result;
 use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
-use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::snappy;
@@ -90,8 +90,6 @@ pub fn value_bytes(column: &ColumnDescriptor) -> u64 {
 
 /// The pages of a column chunk, decompressed and checked.
 pub struct CheckedPages {
-    /// The `parquet` crate's page reader, which is set up to treat the pages as uncompressed.
-    inner: SerializedPageReader<SharedSource>,
     source: SharedSource,
     codec: Compression,
     physical_type: Type,
@@ -105,7 +103,7 @@ pub struct CheckedPages {
     levels: [i16; 2],
     value_bytes: u64,
     charges: Arc<PageCharges>,
-    /// The headers of the pages that `inner` has not returned yet, in file order.
+    /// The headers of the pages that have been neither read nor skipped, in file order.
     ahead: VecDeque<PageFacts>,
     /// A dictionary page that was skipped, and that the decoder may request later.
     deferred: Option<PageFacts>,
@@ -129,16 +127,9 @@ impl CheckedPages {
         let descriptor = chunk.column_descr();
         let source = small_chunk(&source.0, chunk, is_shared, &charges).unwrap_or_else(|| source.clone());
         let (ahead, ahead_charge) = walk(&source, chunk, &charges)?;
-        let rows = usize::try_from(group.num_rows()).map_err(|error| general(error.to_string()))?;
-        // Compute page locations only for a flat column. In a nested column, the page headers do not show which rows a
-        // page holds; only the levels do.
-        let locations = (descriptor.max_rep_level() == 0).then(|| locations(&ahead)).transpose()?;
-        let packed = chunk.clone().into_builder().set_compression(Compression::UNCOMPRESSED).build()?;
-        let inner = SerializedPageReader::new(Arc::new(source.clone()), &packed, rows, locations)?;
         let levels = [descriptor.max_rep_level(), descriptor.max_def_level()];
         let value_bytes = value_bytes(descriptor);
         Ok(Self {
-            inner,
             source,
             codec: chunk.compression(),
             physical_type: descriptor.physical_type(),
@@ -203,31 +194,22 @@ impl CheckedPages {
     }
 
     /// Returns the page from the cache, or else reads and checks it.
-    fn decode(
-        &mut self,
-        facts: PageFacts,
-        skip: impl FnOnce(&mut SerializedPageReader<SharedSource>) -> Result<()>,
-        read: impl FnOnce(&mut SerializedPageReader<SharedSource>) -> Result<Option<Page>>,
-    ) -> Result<Option<Page>> {
+    fn decode(&mut self, facts: PageFacts) -> Result<Page> {
         let charges = Arc::clone(&self.charges);
         let split = self.split.iter().find(|(offset, ..)| *offset == facts.offset);
         let (_, own_rows, other_rows) = split.copied().unwrap_or_default();
         if let Some(Decoded::Page(page, charge)) = charges.kept.claim(facts.offset, own_rows) {
-            skip(&mut self.inner)?;
             self.hold(facts, charge);
-            return Ok(Some(page));
+            return Ok(page);
         }
         let bytes = u64::from(facts.uncompressed);
         // A dictionary page is decoded in full, so also charge the memory of all its decoded values.
         let decoded = if facts.is_data { 0 } else { u64::from(facts.values).saturating_mul(self.value_bytes) };
         let taken = bytes.saturating_add(decoded);
         let mut charge = charges.granted(charges.memory.charge(taken.saturating_add(facts.size.into())))?;
-        let mut page = if let Some(page) = self.read_incompressible(facts) {
-            skip(&mut self.inner)?;
-            page
-        } else {
-            let Some(page) = read(&mut self.inner)? else { return Ok(None) };
-            self.unpacked(page, facts.uncompressed as usize)?
+        let mut page = match self.read_incompressible(facts) {
+            Some(page) => page,
+            None => self.unpacked(facts.read(&self.source)?, facts.uncompressed as usize)?,
         };
         // Charge the larger of the declared and the actual length, because the declared size of an uncompressed page is
         // never verified.
@@ -245,7 +227,7 @@ impl CheckedPages {
         if rows_left > 0 && u64::from(facts.size) < bytes && charges.kept.claim(facts.offset, own_rows).is_none() {
             charges.kept.keep_for(facts.offset, Decoded::Page(page.clone(), charge), rows_left);
         }
-        Ok(Some(page))
+        Ok(page)
     }
 
     pub(super) fn is_in_memory(&self) -> bool {
@@ -264,8 +246,8 @@ impl CheckedPages {
     }
 
     fn literals(&self, facts: PageFacts) -> Option<LiteralReader> {
-        let (1.., [0, _]) = (facts.literals_at, self.levels) else { return None };
-        let stream = facts.offset + u64::from(facts.literals_at)..facts.offset + u64::from(facts.size);
+        let (true, [0, _]) = (facts.may_be_literals, self.levels) else { return None };
+        let stream = facts.offset + u64::from(facts.header_len)..facts.offset + u64::from(facts.size);
         LiteralReader::open(self.file()?, stream, facts.uncompressed as usize)
     }
 
@@ -273,14 +255,8 @@ impl CheckedPages {
     fn read_incompressible(&self, facts: PageFacts) -> Option<Page> {
         let (mut literals, file, len) = (self.literals(facts)?, self.file()?, facts.uncompressed as usize);
         let bytes = filled(len + TAG_BYTES_MAX, |out| literals.read(file, out).ok_or(())).ok()?;
-        Some(Page::DataPage {
-            buf: bytes.slice(..len),
-            num_values: facts.values,
-            encoding: Encoding::PLAIN,
-            def_level_encoding: Encoding::RLE,
-            rep_level_encoding: Encoding::RLE,
-            statistics: None,
-        })
+        let layout = PageLayout::V1 { encoding: Encoding::PLAIN, levels: [Encoding::RLE; 2] };
+        Some(layout.page(bytes.slice(..len), facts.values))
     }
 
     fn unpacked(&self, mut page: Page, len: usize) -> Result<Page> {
@@ -472,33 +448,33 @@ impl Iterator for CheckedPages {
 
 impl PageReader for CheckedPages {
     fn get_next_page(&mut self) -> Result<Option<Page>> {
-        match self.ahead.pop_front() {
-            Some(facts) => self.decode(facts, PageReader::skip_next_page, PageReader::get_next_page),
-            None => Ok(None),
-        }
+        self.ahead.pop_front().map(|facts| self.decode(facts)).transpose()
     }
 
     fn peek_next_page(&mut self) -> Result<Option<PageMetadata>> {
-        self.inner.peek_next_page()
+        let Some(facts) = self.ahead.front() else { return Ok(None) };
+        let num_levels = facts.is_data.then_some(facts.values as usize);
+        // In a version 1 page of a nested column, only the levels show which rows it holds.
+        let num_rows = if self.levels[0] == 0 {
+            num_levels
+        } else if let PageLayout::V2 { rows, .. } = facts.layout()? {
+            Some(rows as usize)
+        } else {
+            None
+        };
+        Ok(Some(PageMetadata { num_rows, num_levels, is_dict: !facts.is_data }))
     }
 
     fn skip_next_page(&mut self) -> Result<()> {
         self.deferred = self.ahead.pop_front().filter(|facts| !facts.is_data).or(self.deferred.take());
-        self.inner.skip_next_page()
+        Ok(())
     }
 
     fn supports_deferred_dictionary(&self) -> bool {
-        self.inner.supports_deferred_dictionary()
+        true
     }
 
     fn take_deferred_dictionary(&mut self) -> Result<Option<Page>> {
-        match self.deferred.take() {
-            Some(facts) => self.decode(facts, |_| Ok(()), PageReader::take_deferred_dictionary),
-            None => Ok(None),
-        }
-    }
-
-    fn at_record_boundary(&mut self) -> Result<bool> {
-        self.inner.at_record_boundary()
+        self.deferred.take().map(|facts| self.decode(facts)).transpose()
     }
 }

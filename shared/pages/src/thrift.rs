@@ -1,6 +1,7 @@
-//! Checks Parquet's Thrift structures before the `parquet` crate decodes them. That crate trusts the nesting depths and
-//! the lengths that a footer or page header declares, when it recurses and allocates.
+//! Reads page headers, and checks Parquet's other Thrift structures before the `parquet` crate decodes them. That crate
+//! trusts the nesting depths and the lengths that they declare, when it recurses and allocates.
 
+use super::layout::PageLayout;
 use super::{PAGE_BYTES_MAX, SCHEMA_DEPTH_MAX, SCHEMA_NODES_MAX};
 
 /// Maximum nesting depth of a Thrift structure.
@@ -35,6 +36,8 @@ pub(super) struct PageHeader {
     pub(super) has_indexes: bool,
     /// Whether this is a version 1 data page with plain values and run-length encoded definition levels.
     pub(super) is_plain: bool,
+    /// `None` if a field that only decoding needs is missing or invalid.
+    pub(super) layout: Option<PageLayout>,
     /// The CRC-32 of the page's body.
     pub(super) checksum: Option<u32>,
     /// Bytes of the header itself.
@@ -50,34 +53,42 @@ impl PageHeader {
     /// Reads a page's header from the start of `bytes`.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, ThriftError> {
         let mut input = Input { bytes, at: 0 };
-        let mut page = Self { kind: -1, values: -1, ..Self::default() };
-        let (mut encoding, mut level_encoding) = (-1, -1);
+        let mut page = Self { kind: -1, ..Self::default() };
+        let (mut uncompressed, mut compressed) = (None, None);
+        // The integers and the boolean of the type-specific headers, which are fields 5 to 8 in the order of the types.
+        let mut details = [([-1; 7], None); 4];
         input.fields(0, |input, id, ty| {
             match (id, ty) {
                 (1, 4..=6) => page.kind = input.integer()?,
-                (2, 4..=6) => page.uncompressed = input.integer()?,
-                (3, 4..=6) => page.compressed = input.integer()?,
+                (2, 4..=6) => uncompressed = Some(input.integer()?),
+                (3, 4..=6) => compressed = Some(input.integer()?),
                 (4, 4..=6) => page.checksum = Some(input.integer()? as u32),
-                // The headers of data pages of both versions and of dictionaries all begin with the number of values.
-                (header @ (5 | 7 | 8), 12) => input.fields(1, |input, id, ty| match (id, ty) {
-                    (1, 4..=6) => input.integer().map(|values| page.values = values),
-                    (_, 4..=6) if matches!((header, id), (5, 2) | (8, 4)) => input.integer().map(|own| encoding = own),
-                    (3, 4..=6) if header == 5 => input.integer().map(|own| level_encoding = own),
-                    _ => input.skip(ty, 2),
+                (header @ (5 | 7 | 8), 12) => input.fields(1, |input, id, ty| {
+                    let (numbers, flag) = &mut details[header as usize - 5];
+                    match (header, id, ty) {
+                        (7, 3, 1 | 2) | (8, 7, 1 | 2) => *flag = Some(ty == 1),
+                        (7, 3, _) | (8, 7, _) => return Err(bad("a flag of a page is not a boolean")),
+                        (_, 1..=6, 4..=6) => numbers[id as usize] = input.integer()?,
+                        _ => input.skip(ty, 2)?,
+                    }
+                    Ok(())
                 })?,
                 _ => input.skip(ty, 1)?,
             }
             Ok(())
         })?;
+        let own = usize::try_from(page.kind).ok().and_then(|kind| details.get(kind));
+        let (numbers, flag) = own.ok_or_else(|| bad("a page is of no known kind"))?;
+        (page.uncompressed, page.compressed) = (uncompressed.unwrap_or(0), compressed.unwrap_or(0));
+        page.layout = compressed.and(uncompressed).and_then(|len| PageLayout::new(page.kind, numbers, *flag, len));
+        // The headers of data pages of both versions and of dictionaries all begin with the number of values.
+        page.values = numbers[1];
         // The encodings are PLAIN = 0, PLAIN_DICTIONARY = 2, RLE = 3 and RLE_DICTIONARY = 8.
-        page.has_indexes = matches!(encoding, 2 | 8);
-        page.is_plain = (page.kind, encoding, level_encoding) == (0, 0, 3);
+        page.has_indexes = matches!((page.kind, numbers[2], numbers[4]), (0, 2 | 8, _) | (3, _, 2 | 8));
+        page.is_plain = (page.kind, numbers[2], numbers[3]) == (0, 0, 3);
         page.header_len = input.at;
         let limit = i64::try_from(PAGE_BYTES_MAX).unwrap_or(i64::MAX);
         let fits = |bytes: i64| (0..=limit).contains(&bytes);
-        if !(0..=3).contains(&page.kind) {
-            return Err(bad("a page is of no known kind"));
-        }
         if !fits(page.compressed) || !fits(page.uncompressed) {
             return Err(ThriftError::Bad(format!("a page has {} bytes, over {limit}", page.uncompressed)));
         }

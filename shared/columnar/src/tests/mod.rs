@@ -1,6 +1,7 @@
 //! Tests on files from other writers, both intact and corrupt.
 
 mod datasets;
+mod pages;
 
 use super::{
     Codec, ColumnarFile, ColumnarReader, ColumnarSchema, Decode, KeptPages, RowsRequest, Source, check_columnar,
