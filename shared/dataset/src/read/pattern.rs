@@ -97,6 +97,13 @@ impl FilePattern {
     pub(super) fn parse(text: &str) -> Result<Self, DatasetError> {
         let Some(wildcard) = text.find(WILDCARDS) else { return Ok(Self::dir(text)) };
         let (dir, rest) = text.split_at(text[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
+        // No listed path has `..`, and removing it with the segment before it would be wrong after `**` or a link.
+        if rest.split(['/', '{', ',', '}']).any(|segment| segment == "..") {
+            return Err(DatasetError::NotFound {
+                message: format!("{text}: a pattern cannot have .. after a wildcard"),
+                hint: Some("write the path without .., or give several inputs"),
+            });
+        }
         // Listed paths have no empty segments and no `.`.
         let segments = Vec::from_iter(rest.split('/').filter(|segment| !matches!(*segment, "" | ".")));
         let glob = GlobBuilder::new(&segments.join("/")).literal_separator(true).build();
@@ -254,6 +261,16 @@ mod tests {
                 let path = root.join(OsStr::from_bytes(below));
                 assert_eq!(pattern.relative(&path), path.strip_prefix(root).unwrap().as_os_str());
             }
+        }
+    }
+
+    #[test]
+    fn parent_directory_is_refused_only_after_a_wildcard() {
+        for text in ["d/*/../a.csv", "**/..", "d/{a,../b}/*.csv", "s3://b/*/c/../a.csv"] {
+            assert!(matches!(FilePattern::parse(text), Err(DatasetError::NotFound { .. })), "{text}");
+        }
+        for text in ["../d/../*.csv", "d/*/..data/a..csv", "d/.."] {
+            assert!(FilePattern::parse(text).is_ok(), "{text}");
         }
     }
 }
