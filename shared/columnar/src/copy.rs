@@ -49,20 +49,21 @@ impl ChunkCopy {
     /// Chooses the columns of `file` whose chunks can be copied to the output. Returns `None` if there are none.
     pub fn new(file: &ColumnarFile, CopyTarget { cells, types, takes_zstd }: &CopyTarget) -> Option<Self> {
         let file = file.parquet()?;
-        let groups = file.metadata().row_groups();
+        let metadata = file.metadata().ok()?;
+        let groups = metadata.row_groups();
         let (_, written) = parquet_schemas(types).ok()?;
         let is_flat = types.fields().iter().all(|field| !field.data_type().is_nested());
         if !is_flat || file.rows() < GROUP_ROWS_MIN * groups.len().max(1) as u64 {
             return None;
         }
-        let is_duckdb = file.metadata().file_metadata().created_by().is_some_and(|name| name.starts_with("DuckDB"));
+        let is_duckdb = metadata.file_metadata().created_by().is_some_and(|name| name.starts_with("DuckDB"));
         let leaf = |(position, cell): (usize, &Option<usize>)| {
             let (column, field) = ((*cell)?, types.fields().get(position)?);
             let leaf = file.leaf_of(column)?;
             if with_parquet_units(field).data_type() != field.data_type() {
                 return None;
             }
-            let stored = file.metadata().file_metadata().schema_descr().column(leaf);
+            let stored = file.leaves().column(leaf);
             let has_codec = groups.iter().all(|group| match group.column(leaf).compression() {
                 Compression::SNAPPY => true,
                 Compression::ZSTD(_) => *takes_zstd,
@@ -111,15 +112,13 @@ impl ChunkCopy {
 
     /// Returns the total size of the chunks that are copied from a row group.
     pub fn bytes(&self, group: usize) -> u64 {
-        let group = self.file.metadata().row_group(group);
-        self.leaves.iter().flatten().map(|leaf| group.column(*leaf).byte_range().1).sum()
+        self.leaves.iter().flatten().map(|leaf| self.file.chunk(group, *leaf).len).sum()
     }
 
     /// Reads the input chunk for an output column. Returns `None` if the column is not copied.
     pub fn chunk(&self, group: usize, column: usize) -> Result<Option<(Bytes, ColumnChunkMetaData)>, TableError> {
-        let Some(chunk) = self.leaves[column].map(|leaf| self.file.metadata().row_group(group).column(leaf)) else {
-            return Ok(None);
-        };
+        let Some(leaf) = self.leaves[column] else { return Ok(None) };
+        let chunk = self.file.metadata()?.row_group(group).column(leaf);
         let (start, len) = chunk.byte_range();
         let bytes = self.file.source().read(start, len as usize)?;
         let dictionary_bytes = quipu_pages::check_chunk(&bytes, chunk).map_err(|damage| {

@@ -1,5 +1,8 @@
 //! Decodes and validates Parquet footers, and caches the results. When client, master and worker run in one process,
 //! each opens the job's files, and the files of a dataset usually share their schema.
+//!
+//! Most footers are split in two. The row groups are scanned, and the rest, which is equal for files with one schema,
+//! is decoded once. The `parquet` crate decodes the whole footer only on demand, for example for its statistics.
 
 use super::guard::{guarded, invalid};
 use super::logical::{annotated, with_int96_as_microseconds, with_logical_types};
@@ -11,10 +14,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use parquet::arrow::parquet_to_arrow_schema;
 use parquet::basic::Compression;
-use parquet::file::metadata::{FileMetaData, ParquetMetaData};
+use parquet::file::metadata::{ColumnChunkMetaData, FileMetaData, ParquetMetaData, RowGroupMetaData};
+use parquet::schema::types::{SchemaDescPtr, SchemaDescriptor};
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
-use quipu_pages::{ThriftError, check_footer, decode_footer};
+use quipu_pages::{ChunkFacts, RowGroups, ThriftError, check_footer, decode_footer};
 use quipu_spec::job::TableFormat;
 use quipu_table_base::TableError;
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
@@ -24,11 +28,16 @@ const FORMAT: TableFormat = TableFormat::Parquet;
 const CACHE_BYTES_MAX: u64 = 16 << 20;
 /// The number of small footers that fit in the cache.
 const CACHE_ENTRIES_GUESS: usize = 1024;
+/// A scanned footer is cached from this size. Scanning a smaller one again costs less than keeping it.
+const CACHED_BYTES_MIN: usize = 8 * 1024;
 
 /// A validated footer.
 #[derive(Debug)]
 pub(super) struct Footer {
-    pub(super) metadata: ParquetMetaData,
+    pub(super) row_groups: RowGroups,
+    /// The bytes from which `metadata` is decoded on first use. They may be empty if it is set from the start.
+    bytes: Bytes,
+    metadata: OnceLock<Option<ParquetMetaData>>,
     /// The footer's offset in the file.
     pub(super) offset: u64,
     /// The first row of each row group, followed by the total number of rows.
@@ -44,6 +53,7 @@ pub(super) struct FooterColumns {
     pub(super) types: SchemaRef,
     /// The column types before [`annotated`] and [`with_logical_types`] were applied to them.
     pub(super) plain_types: Schema,
+    pub(super) leaves: SchemaDescPtr,
     schema: OnceLock<ColumnarSchema>,
 }
 
@@ -70,38 +80,105 @@ static CACHE: LazyLock<Mutex<FooterCache>> = LazyLock::new(|| {
 impl Footer {
     /// Returns the footer that has these bytes, and begins at `offset` of its file.
     pub(super) fn decode(bytes: &Bytes, offset: u64) -> Result<Arc<Self>, TableError> {
-        let latest = {
-            let cache = CACHE.lock();
-            if let Some(known) = cache.footers.get(&(offset, bytes.clone())) {
-                return Ok(Arc::clone(known));
-            }
-            cache.latest.upgrade()
-        };
+        if bytes.len() >= CACHED_BYTES_MIN {
+            return Self::cached(bytes, offset, || {
+                Self::scan(bytes, offset).map_or_else(|| Self::whole(bytes, offset), Ok)
+            });
+        }
+        match Self::scan(bytes, offset) {
+            Some(footer) => Ok(Arc::new(footer)),
+            None => Self::cached(bytes, offset, || Self::whole(bytes, offset)),
+        }
+    }
+
+    fn cached(
+        bytes: &Bytes,
+        offset: u64,
+        decode: impl FnOnce() -> Result<Self, TableError>,
+    ) -> Result<Arc<Self>, TableError> {
+        if let Some(known) = CACHE.lock().footers.get(&(offset, bytes.clone())) {
+            return Ok(Arc::clone(known));
+        }
+        let mut footer = decode()?;
+        if footer.memory_bytes > CACHE_BYTES_MAX / 4 * 3 {
+            return Ok(Arc::new(footer));
+        }
+        // Copy the bytes, because they may be a slice of a shard's whole input.
+        footer.bytes = Bytes::copy_from_slice(bytes);
+        let footer = Arc::new(footer);
+        let mut cache = CACHE.lock();
+        cache.footers.insert((offset, footer.bytes.clone()), Arc::clone(&footer));
+        if footer.metadata.get().is_some() {
+            cache.latest = Arc::downgrade(&footer);
+        }
+        Ok(footer)
+    }
+
+    /// Reads a footer without decoding its [`Self::metadata`]. Returns `None` if it is unusual or invalid.
+    pub(super) fn scan(bytes: &Bytes, offset: u64) -> Option<Self> {
+        let (row_groups, rest) = RowGroups::scan(bytes)?;
+        let rest = Bytes::from(rest);
+        let empty = Self::cached(&rest, 0, || Self::whole(&rest, 0)).ok()?;
+        if !row_groups.fit(empty.metadata().ok()?.file_metadata()) {
+            return None;
+        }
+        let columns = Arc::clone(&empty.columns);
+        let starts = check_size(&row_groups, &columns.leaves, offset).ok()?;
+        // Count the metadata in advance. Its statistics take at most the footer's size.
+        let chunk_bytes = size_of::<ChunkFacts>() + size_of::<ColumnChunkMetaData>();
+        let group_bytes = size_of::<RowGroupMetaData>() + columns.leaves.num_columns() * chunk_bytes;
+        let memory_bytes = empty.memory_bytes + (2 * bytes.len() + row_groups.groups.len() * group_bytes) as u64;
+        Some(Self {
+            row_groups,
+            bytes: bytes.clone(),
+            metadata: OnceLock::new(),
+            offset,
+            starts,
+            columns,
+            memory_bytes,
+        })
+    }
+
+    /// Decodes a footer with the `parquet` crate.
+    pub(super) fn whole(bytes: &[u8], offset: u64) -> Result<Self, TableError> {
         check_footer(bytes).map_err(|error| match error {
             ThriftError::Short => invalid(FORMAT, "its footer is cut off"),
             ThriftError::Bad(reason) => invalid(FORMAT, format!("its footer: {reason}")),
         })?;
         let metadata = guarded(FORMAT, || decode_footer(bytes, offset))?;
-        let starts = check_size(&metadata, offset)?;
-        let mut memory_bytes = (bytes.len() + metadata.memory_size()) as u64;
-        let columns =
-            match latest.filter(|latest| has_same_columns(latest.metadata.file_metadata(), metadata.file_metadata())) {
-                Some(latest) => Arc::clone(&latest.columns),
-                None => {
-                    let columns = FooterColumns::new(metadata.file_metadata())?;
-                    memory_bytes += 3 * columns.types.fields().size() as u64;
-                    Arc::new(columns)
-                }
-            };
-        let footer = Arc::new(Self { metadata, offset, starts, columns, memory_bytes });
-        if memory_bytes <= CACHE_BYTES_MAX / 2 {
-            // Copy the bytes, because they may be a slice of a shard's whole input.
-            let key = (offset, Bytes::copy_from_slice(bytes));
-            let mut cache = CACHE.lock();
-            cache.footers.insert(key, Arc::clone(&footer));
-            cache.latest = Arc::downgrade(&footer);
-        }
-        Ok(footer)
+        let (row_groups, file) = (RowGroups::from(&metadata), metadata.file_metadata());
+        let starts = check_size(&row_groups, file.schema_descr(), offset)?;
+        let chunk_bytes = row_groups.groups.len() * file.schema_descr().num_columns() * size_of::<ChunkFacts>();
+        let mut memory_bytes = (bytes.len() + chunk_bytes + metadata.memory_size()) as u64;
+        let latest = CACHE.lock().latest.upgrade();
+        let is_alike =
+            |other: &Arc<Self>| other.metadata().is_ok_and(|all| has_same_columns(all.file_metadata(), file));
+        let columns = match latest.filter(is_alike) {
+            Some(latest) => Arc::clone(&latest.columns),
+            None => {
+                let columns = FooterColumns::new(file)?;
+                memory_bytes += 3 * columns.types.fields().size() as u64;
+                Arc::new(columns)
+            }
+        };
+        Ok(Self {
+            row_groups,
+            bytes: Bytes::new(),
+            metadata: Some(metadata).into(),
+            offset,
+            starts,
+            columns,
+            memory_bytes,
+        })
+    }
+
+    /// Returns the fully decoded footer. Fails if it contradicts the scan, which a repeated field can cause.
+    pub(super) fn metadata(&self) -> Result<&ParquetMetaData, TableError> {
+        let decode = || {
+            let metadata = guarded(FORMAT, || decode_footer(&self.bytes, self.offset)).ok()?;
+            (RowGroups::from(&metadata) == self.row_groups).then_some(metadata)
+        };
+        self.metadata.get_or_init(decode).as_ref().ok_or_else(|| invalid(FORMAT, "its footer is damaged"))
     }
 }
 
@@ -116,7 +193,7 @@ impl FooterColumns {
         let types = annotated(&plain_types, file.schema_descr());
         let types = guarded(FORMAT, || with_logical_types(&types, file.schema_descr(), stored.metadata()))?;
         let types = Arc::new(with_retained_metadata(types, stored.metadata(), FORMAT));
-        Ok(Self { types, plain_types, schema: OnceLock::new() })
+        Ok(Self { types, plain_types, leaves: file.schema_descr_ptr(), schema: OnceLock::new() })
     }
 
     /// Returns the schema that formulas see.
@@ -131,43 +208,39 @@ impl FooterColumns {
 
 /// Validates the footer's row groups against the file's size and the footer's totals. Returns the first row of each
 /// group, followed by the number of rows.
-fn check_size(metadata: &ParquetMetaData, data_end: u64) -> Result<Vec<u64>, TableError> {
-    let file = metadata.file_metadata();
-    let columns = file.schema_descr().num_columns();
+fn check_size(file: &RowGroups, leaves: &SchemaDescriptor, data_end: u64) -> Result<Vec<u64>, TableError> {
+    let columns = leaves.num_columns();
     let mut starts = vec![0_u64];
     let mut next = 0_u64;
-    for (number, group) in metadata.row_groups().iter().enumerate() {
+    for (number, (group_rows, chunks)) in file.groups.iter().enumerate() {
         let bad = |reason: String| invalid(FORMAT, format!("row group {number}: {reason}"));
-        let rows = u64::try_from(group.num_rows()).map_err(|_| bad("it has a negative row count".into()))?;
+        let rows = u64::try_from(*group_rows).map_err(|_| bad("it has a negative row count".into()))?;
         next = next.checked_add(rows).ok_or_else(|| bad("there are too many rows".into()))?;
-        if group.columns().len() != columns {
-            return Err(bad(format!("it has {} of {columns} columns", group.columns().len())));
+        if chunks.len() != columns {
+            return Err(bad(format!("it has {} of {columns} columns", chunks.len())));
         }
-        for chunk in group.columns() {
-            let name = || chunk.column_path().string();
-            let start = chunk.dictionary_page_offset().unwrap_or_else(|| chunk.data_page_offset());
-            let extent = u64::try_from(start).ok().zip(u64::try_from(chunk.compressed_size()).ok());
-            let within = extent.and_then(|(start, len)| start.checked_add(len)).is_some_and(|end| end <= data_end);
-            if !within || chunk.file_path().is_some() {
+        for (chunk, leaf) in chunks.iter().zip(leaves.columns()) {
+            let name = || leaf.path().string();
+            if chunk.start.checked_add(chunk.len).is_none_or(|end| end > data_end) {
                 return Err(bad(format!("column {:?} does not lie in this file", name())));
             }
-            if chunk.compression() == Compression::LZO {
+            if chunk.codec == Compression::LZO {
                 return Err(bad(format!("column {:?} is compressed with LZO, which is not read", name())));
             }
-            let nested = chunk.column_descr().max_rep_level() > 0;
-            if nested && chunk.num_values() > NESTED_VALUES_MAX {
-                let values = chunk.num_values();
+            let nested = leaf.max_rep_level() > 0;
+            if nested && chunk.values > NESTED_VALUES_MAX {
+                let values = chunk.values;
                 return Err(bad(format!("column {:?} has {values} values, over {NESTED_VALUES_MAX}", name())));
             }
-            if !nested && chunk.num_values() != group.num_rows() {
-                return Err(bad(format!("column {:?} has {} values", name(), chunk.num_values())));
+            if !nested && chunk.values != *group_rows {
+                return Err(bad(format!("column {:?} has {} values", name(), chunk.values)));
             }
         }
         starts.push(next);
     }
     // Early versions of parquet-rs left the total at 0.
-    if !i64::try_from(next).is_ok_and(|rows| [rows, 0].contains(&file.num_rows())) {
-        return Err(invalid(FORMAT, format!("it says {} rows, and its row groups have {next}", file.num_rows())));
+    if !i64::try_from(next).is_ok_and(|rows| [rows, 0].contains(&file.rows)) {
+        return Err(invalid(FORMAT, format!("it says {} rows, and its row groups have {next}", file.rows)));
     }
     Ok(starts)
 }

@@ -6,7 +6,8 @@ use super::guard::invalid;
 use super::logical::annotated;
 use arrow_schema::{Schema, SchemaRef};
 use parquet::file::metadata::ParquetMetaData;
-use quipu_pages::{SharedSource, Source};
+use parquet::schema::types::SchemaDescriptor;
+use quipu_pages::{ChunkFacts, SharedSource, Source};
 use quipu_spec::job::TableFormat;
 use quipu_table_base::TableError;
 use std::ops::Range;
@@ -60,9 +61,7 @@ impl ParquetFile {
     /// Returns whether `types` equals the schema that an earlier release derived from this file and stored in its jobs.
     pub(super) fn had_types(&self, types: &Schema) -> bool {
         types.fields() == self.footer.columns.plain_types.fields()
-            || types.fields()
-                == annotated(&self.footer.columns.plain_types, self.footer.metadata.file_metadata().schema_descr())
-                    .fields()
+            || types.fields() == annotated(&self.footer.columns.plain_types, self.leaves()).fields()
     }
 
     pub(super) fn types(&self) -> &SchemaRef {
@@ -85,8 +84,17 @@ impl ParquetFile {
         SharedSource(Arc::clone(&self.source))
     }
 
-    pub(super) fn metadata(&self) -> &ParquetMetaData {
-        &self.footer.metadata
+    /// Decodes the whole footer on first use, so prefer [`Self::leaves`] and [`Self::chunk`].
+    pub(super) fn metadata(&self) -> Result<&ParquetMetaData, TableError> {
+        self.footer.metadata()
+    }
+
+    pub(super) fn leaves(&self) -> &SchemaDescriptor {
+        &self.footer.columns.leaves
+    }
+
+    pub(super) fn chunk(&self, group: usize, leaf: usize) -> &ChunkFacts {
+        &self.footer.row_groups.groups[group].1[leaf]
     }
 
     pub(super) fn rows_of_group(&self, group: usize) -> Range<u64> {
@@ -95,7 +103,7 @@ impl ParquetFile {
 
     /// Returns the index of the first Parquet leaf column within the top-level column `column`.
     pub(super) fn leaf_of(&self, column: usize) -> Option<usize> {
-        let leaves = self.footer.metadata.file_metadata().schema_descr();
+        let leaves = self.leaves();
         (0..leaves.num_columns()).find(|leaf| leaves.get_column_root_idx(*leaf) == column)
     }
 
@@ -105,11 +113,13 @@ impl ParquetFile {
             let (start, len) = (u64::try_from(start?).ok()?, u64::try_from(len?).ok()?);
             Some(start..start + len).filter(|index| index.end <= self.bytes())
         };
-        let leaves = self.footer.metadata.file_metadata().schema_descr();
+        let leaves = self.leaves();
         let is_read =
             |leaf| columns.is_none_or(|columns| columns.binary_search(&leaves.get_column_root_idx(leaf)).is_ok());
         let mut parts = Vec::new();
-        for group in self.footer.metadata.row_groups().get(self.groups_of(rows)).unwrap_or_default() {
+        // A damaged footer is sent alone, and its reader fails.
+        let groups = self.metadata().map(ParquetMetaData::row_groups).unwrap_or_default();
+        for group in groups.get(self.groups_of(rows)).unwrap_or_default() {
             for (_, chunk) in (0..leaves.num_columns()).zip(group.columns()).filter(|(leaf, _)| is_read(*leaf)) {
                 let (start, len) = chunk.byte_range();
                 parts.push(start..start.saturating_add(len));

@@ -63,9 +63,10 @@ impl ParquetRows {
         whole_blocks: bool,
         resources: (&Arc<RunMemory>, &Arc<KeptPages>),
     ) -> Result<Self, TableError> {
+        let metadata = file.metadata()?;
         let (mut groups, mut spans, mut selectors) = (Vec::new(), VecDeque::new(), Vec::new());
         for number in file.groups_of(rows) {
-            let (group, start) = (file.metadata().row_group(number), file.rows_of_group(number).start);
+            let (group, start) = (metadata.row_group(number), file.rows_of_group(number).start);
             let own = rows.start.max(start)..file.rows_of_group(number).end.min(rows.end);
             let own_spans = spans_of(&own, excluded);
             if own_spans.iter().any(|span| span.is_read) {
@@ -76,8 +77,8 @@ impl ParquetRows {
             }
             spans.extend(own_spans);
         }
-        let footer = file.metadata().file_metadata().clone();
-        let descriptor = file.metadata().file_metadata().schema_descr();
+        let footer = metadata.file_metadata().clone();
+        let descriptor = metadata.file_metadata().schema_descr();
         let mask = ProjectionMask::roots(descriptor, columns.iter().copied());
         let leaves: Vec<usize> = (0..descriptor.num_columns()).filter(|leaf| mask.leaf_included(*leaf)).collect();
         let row_bytes: u64 = leaves.iter().map(|leaf| value_bytes(&descriptor.column(*leaf))).sum::<u64>().max(1);
@@ -237,10 +238,11 @@ impl RowGroupReader for Group<'_> {
     }
 
     fn get_column_page_reader(&self, column: usize) -> ParquetResult<Box<dyn PageReader>> {
+        let chunk = self.group.columns().get(column).ok_or_else(|| general("there is no such column"))?;
         let pages = CheckedPages::open(
             &self.window.source,
-            self.group,
-            column,
+            &chunk.into(),
+            chunk.column_descr(),
             self.is_outer,
             Arc::clone(&self.window.charges),
         )?;

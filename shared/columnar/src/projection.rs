@@ -5,7 +5,7 @@ use super::parquet_file::ParquetFile;
 use super::{ColumnarFile, Source, closed_chunk};
 use parquet::arrow::ARROW_SCHEMA_META_KEY;
 use parquet::errors::{ParquetError, Result as ParquetResult};
-use parquet::file::metadata::KeyValue;
+use parquet::file::metadata::{KeyValue, RowGroupMetaData};
 use parquet::file::properties::WriterProperties;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::types::Type;
@@ -20,12 +20,19 @@ const WRITE_BYTES: usize = 256 << 10;
 /// Writes `columns` of `source` to `out`, and checks that the new file has the column types in `schema`.
 pub fn project_parquet(source: File, columns: &[usize], schema: &TableSchema, out: &File) -> Result<(), TableError> {
     let source = ParquetFile::open(Source::file(source)?)?;
-    guarded(TableFormat::Parquet, || copy_columns(&source, columns, schema, out))?;
+    let groups = source.metadata()?.row_groups();
+    guarded(TableFormat::Parquet, || copy_columns(&source, groups, columns, schema, out))?;
     ColumnarFile::open(TableFormat::Parquet, Source::file(out.try_clone()?)?)?.check(schema)
 }
 
-fn copy_columns(source: &ParquetFile, columns: &[usize], schema: &TableSchema, out: &File) -> ParquetResult<()> {
-    let stored = source.metadata().file_metadata().schema_descr();
+fn copy_columns(
+    source: &ParquetFile,
+    groups: &[RowGroupMetaData],
+    columns: &[usize],
+    schema: &TableSchema,
+    out: &File,
+) -> ParquetResult<()> {
+    let stored = source.leaves();
     let field = |column: &usize| stored.root_schema().get_fields().get(*column).cloned();
     let fields = columns.iter().map(field).collect::<Option<_>>();
     let fields = fields.ok_or_else(|| ParquetError::General("a column is missing".into()))?;
@@ -35,7 +42,7 @@ fn copy_columns(source: &ParquetFile, columns: &[usize], schema: &TableSchema, o
     let out = BufWriter::with_capacity(WRITE_BYTES, out);
     let mut writer = SerializedFileWriter::new(out, Arc::new(root), Arc::new(properties))?;
     let is_kept = |leaf: &usize| columns.binary_search(&stored.get_column_root_idx(*leaf)).is_ok();
-    for group in source.metadata().row_groups() {
+    for group in groups {
         let mut copy = writer.next_row_group()?;
         for leaf in (0..stored.num_columns()).filter(is_kept) {
             // Drop the statistics, because an old writer may have computed them in a sort order that differs from the

@@ -6,7 +6,7 @@ use super::guard::guarded;
 use super::parquet_file::ParquetFile;
 use arrow_array::types::{ArrowPrimitiveType, Float16Type};
 use arrow_schema::{DataType, TimeUnit};
-use parquet::file::metadata::ColumnChunkMetaData;
+use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 use parquet::file::page_index::column_index::{ColumnIndexMetaData, PrimitiveColumnIndex};
 use parquet::file::page_index::index_reader::{decode_column_index, decode_offset_index};
 use parquet::file::statistics::{Statistics, ValueStatistics};
@@ -79,6 +79,8 @@ pub(super) fn covers(gaps: &[Range<u64>], rows: &Range<u64>) -> bool {
 struct FilePredicate<'p> {
     predicate: &'p dyn RowPredicate,
     file: &'p ParquetFile,
+    /// The file's row groups, unless `stored` is empty.
+    groups: &'p [RowGroupMetaData],
     /// The bounds of each column in a skipped row.
     skipped: Vec<ColumnBounds>,
     /// Each column that has statistics: its position in the predicate, its Parquet leaf, and its type.
@@ -104,13 +106,14 @@ impl<'p> FilePredicate<'p> {
                 }
             });
         }
-        predicate.excludes(&skipped).then_some(Self { predicate, file, skipped, stored })
+        let groups = if stored.is_empty() { &[] } else { file.metadata().ok()?.row_groups() };
+        predicate.excludes(&skipped).then_some(Self { predicate, file, groups, skipped, stored })
     }
 
     fn group_bounds(&self, group: usize) -> Vec<ColumnBounds> {
         let mut bounds = self.skipped.clone();
         for (position, leaf, ty) in &self.stored {
-            let chunk = self.file.metadata().row_group(group).column(*leaf);
+            let chunk = self.groups[group].column(*leaf);
             let nulls = chunk.statistics().and_then(Statistics::null_count_opt);
             bounds[*position] = match chunk.statistics().and_then(|all| ends(all, ty)) {
                 Some(ends) => ColumnBounds::Between(ends),
@@ -126,7 +129,7 @@ impl<'p> FilePredicate<'p> {
     fn exclude_pages(&self, group: usize, gaps: &mut Vec<Range<u64>>) {
         let first = self.file.rows_of_group(group).start;
         for (position, leaf, ty) in &self.stored {
-            let chunk = self.file.metadata().row_group(group).column(*leaf);
+            let chunk = self.groups[group].column(*leaf);
             let Some((index, starts)) = page_index(self.file.source(), chunk) else { continue };
             let mut bounds = self.group_bounds(group);
             for (page, rows) in starts.windows(2).enumerate() {

@@ -1,6 +1,7 @@
 //! Scans and checks the page headers of a column chunk, without decompressing a page.
 
 use super::charges::PageCharges;
+use super::groups::ChunkFacts;
 use super::layout::PageLayout;
 use super::literals::LITERAL_BYTES_MIN;
 use super::source::SharedSource;
@@ -65,10 +66,10 @@ fn crc32(bytes: &[u8]) -> u32 {
 /// Scans the headers of a chunk's pages.
 pub(super) fn walk(
     source: &SharedSource,
-    chunk: &ColumnChunkMetaData,
+    chunk: &ChunkFacts,
     charges: &PageCharges,
 ) -> Result<(VecDeque<PageFacts>, Charge)> {
-    let (start, len) = chunk.byte_range();
+    let ChunkFacts { start, len, .. } = *chunk;
     let end = start.saturating_add(len);
     let mut pages = VecDeque::new();
     let mut charge = charges.granted(charges.memory.charge(0))?;
@@ -91,10 +92,8 @@ pub(super) fn walk(
         // `PageHeader::read` has checked that the sizes and the value count fit in 32 bits.
         let narrow = |bytes: i64| u32::try_from(bytes).unwrap_or(u32::MAX);
         let is_incompressible = (LITERAL_BYTES_MIN as i64..header.compressed).contains(&header.uncompressed);
-        let may_be_literals = is_incompressible
-            && header.is_plain
-            && header.checksum.is_none()
-            && chunk.compression() == Compression::SNAPPY;
+        let may_be_literals =
+            is_incompressible && header.is_plain && header.checksum.is_none() && chunk.codec == Compression::SNAPPY;
         pages.push_back(PageFacts {
             offset: at,
             size: u32::try_from(size).map_err(|error| general(error.to_string()))?,
@@ -109,8 +108,8 @@ pub(super) fn walk(
         });
         at += size;
     }
-    if values != chunk.num_values() {
-        return Err(general(format!("a column has {values} values of {}", chunk.num_values())));
+    if values != chunk.values {
+        return Err(general(format!("a column has {values} values of {}", chunk.values)));
     }
     Ok((pages, charge))
 }

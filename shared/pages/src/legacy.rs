@@ -109,7 +109,7 @@ fn orders_variable_decimals(created_by: &str) -> bool {
 
 /// Returns whether the writer named in `created_by` omits the dictionary page's header from a column chunk's declared
 /// size.
-fn omits_dictionary_headers(created_by: &str) -> bool {
+pub(super) fn omits_dictionary_headers(created_by: &str) -> bool {
     version_of("parquet-mr", created_by).is_some_and(|version| version.lt([1, 2, 9]))
 }
 

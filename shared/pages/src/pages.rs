@@ -10,6 +10,7 @@ use super::charges::PageCharges;
 use super::codecs::decompress;
 use super::deltas::wrapped_deltas;
 use super::general;
+use super::groups::ChunkFacts;
 use super::headers::{PageFacts, walk};
 use super::kept::Decoded;
 use super::layout::PageLayout;
@@ -20,7 +21,6 @@ use bytes::Bytes;
 use parquet::basic::{Compression, Encoding, Type};
 use parquet::column::page::{Page, PageMetadata, PageReader};
 use parquet::errors::Result;
-use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 use parquet::schema::types::ColumnDescriptor;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::snappy;
@@ -60,16 +60,10 @@ impl AsRef<[u8]> for ChargedBytes {
 }
 
 /// Returns a source that holds the bytes of `chunk` in memory, if the chunk is small and in a local file.
-fn small_chunk(
-    source: &Source,
-    chunk: &ColumnChunkMetaData,
-    is_shared: bool,
-    charges: &PageCharges,
-) -> Option<SharedSource> {
+fn small_chunk(source: &Source, chunk: &ChunkFacts, is_shared: bool, charges: &PageCharges) -> Option<SharedSource> {
     let Source::File { len, .. } = source else { return None };
-    let is_coded = chunk.dictionary_page_offset().is_some();
-    let size_max = if is_coded && !is_shared { CODED_CHUNK_BYTES_MAX } else { SMALL_CHUNK_BYTES_MAX };
-    let (start, size) = Some(chunk.byte_range()).filter(|(_, size)| *size <= size_max)?;
+    let size_max = if chunk.has_dictionary && !is_shared { CODED_CHUNK_BYTES_MAX } else { SMALL_CHUNK_BYTES_MAX };
+    let (start, size) = Some((chunk.start, chunk.len)).filter(|(_, size)| *size <= size_max)?;
     let budget = Some(charges.memory.budget()).filter(|budget| budget.used() < budget.max() / SMALL_CHUNKS_PART)?;
     let charge = Arc::new(budget.charge(size).ok()?);
     let bytes = Bytes::from_owner(ChargedBytes { bytes: source.read(start, size as usize).ok()?, _charge: charge });
@@ -118,20 +112,18 @@ impl CheckedPages {
     /// Opens the pages of one column of a row group.
     pub fn open(
         source: &SharedSource,
-        group: &RowGroupMetaData,
-        column: usize,
+        chunk: &ChunkFacts,
+        descriptor: &ColumnDescriptor,
         is_shared: bool,
         charges: Arc<PageCharges>,
     ) -> Result<Self> {
-        let chunk = group.columns().get(column).ok_or_else(|| general("there is no such column"))?;
-        let descriptor = chunk.column_descr();
         let source = small_chunk(&source.0, chunk, is_shared, &charges).unwrap_or_else(|| source.clone());
         let (ahead, ahead_charge) = walk(&source, chunk, &charges)?;
         let levels = [descriptor.max_rep_level(), descriptor.max_def_level()];
         let value_bytes = value_bytes(descriptor);
         Ok(Self {
             source,
-            codec: chunk.compression(),
+            codec: chunk.codec,
             physical_type: descriptor.physical_type(),
             is_shared,
             split: Vec::new(),

@@ -11,8 +11,7 @@ use super::guard::guarded;
 use super::parquet_file::ParquetFile;
 use super::statistics::{covers, ends};
 use arrow_schema::DataType;
-use parquet::basic::Encoding;
-use parquet::file::metadata::ColumnChunkMetaData;
+use parquet::basic::{Encoding, EncodingMask};
 use quipu_kernel::columns::make_canonical;
 use quipu_pages::{CheckedPages, ChunkReader, DecodedCells, PageCharges, Storage};
 use quipu_spec::block::Column;
@@ -52,16 +51,15 @@ impl DirectColumn {
         charges: &Arc<PageCharges>,
     ) -> Option<Self> {
         let (leaf, stored) = (file.leaf_of(index)?, file.types().fields().get(index)?.data_type().clone());
-        let storage = Storage::for_column(&file.metadata().file_metadata().schema_descr().column(leaf), &stored)?;
+        let storage = Storage::for_column(&file.leaves().columns()[leaf], &stored)?;
         let groups = file.groups_of(rows);
         #[expect(deprecated, reason = "writers list it for levels that a flat column does not have")]
         let is_known = |encoding| {
             use Encoding as E;
             matches!(encoding, E::PLAIN | E::PLAIN_DICTIONARY | E::RLE_DICTIONARY | E::RLE | E::BIT_PACKED)
         };
-        let is_supported =
-            |chunk: &ColumnChunkMetaData| chunk.encodings().next().is_some() && chunk.encodings().all(is_known);
-        if !groups.clone().all(|group| is_supported(file.metadata().row_group(group).column(leaf))) {
+        let is_supported = |used: EncodingMask| used.as_i32() != 0 && used.encodings().all(is_known);
+        if !groups.clone().all(|group| is_supported(file.chunk(group, leaf).encodings)) {
             return None;
         }
         let (file, gaps, charges) = (Arc::clone(file), Arc::clone(gaps), Arc::clone(charges));
@@ -85,10 +83,14 @@ impl DirectColumn {
         let groups = self.file.groups_of(rows);
         match self.stored {
             _ if covers(&self.gaps, rows) => Ok(true),
-            DataType::Date32 | DataType::Timestamp(..) => Ok(groups.into_iter().all(|group| {
-                let statistics = self.file.metadata().row_group(group).column(self.leaf).statistics();
-                statistics.and_then(|all| ends(all, &self.stored)).is_some_and(|ends| ends.iter().all(is_valid_moment))
-            })),
+            DataType::Date32 | DataType::Timestamp(..) => {
+                Ok(self.file.metadata()?.row_groups()[groups].iter().all(|group| {
+                    let statistics = group.column(self.leaf).statistics();
+                    statistics
+                        .and_then(|all| ends(all, &self.stored))
+                        .is_some_and(|ends| ends.iter().all(is_valid_moment))
+                }))
+            }
             _ if self.storage != Storage::Text => Ok(true),
             _ if groups.len() != 1 || self.gaps.iter().any(|gap| gap.contains(&rows.start)) => Ok(false),
             _ => self.guarded(|this| Ok(this.open(groups.start)?.longest_text_bound() <= STRING_CELL_BYTES_MAX as u64)),
@@ -172,19 +174,19 @@ impl DirectColumn {
             Some(open) => open,
             None => {
                 self.chunk = None;
-                let group = self.file.metadata().row_group(number);
+                let descriptor = &self.file.leaves().columns()[self.leaf];
                 let is_shared = number == self.groups.start || number + 1 == self.groups.end;
                 let pages = CheckedPages::open(
                     &self.file.shared_source(),
-                    group,
-                    self.leaf,
+                    self.file.chunk(number, self.leaf),
+                    descriptor,
                     is_shared,
                     Arc::clone(&self.charges),
                 )?;
                 let first = self.file.rows_of_group(number).start;
                 let pages =
                     pages.for_rows(&(self.rows.start.saturating_sub(first)..self.rows.end.saturating_sub(first)));
-                let is_optional = group.column(self.leaf).column_descr().max_def_level() > 0;
+                let is_optional = descriptor.max_def_level() > 0;
                 (number, ChunkReader::new(pages, self.storage, is_optional, self.text_bytes_max, first))
             }
         };
@@ -195,7 +197,7 @@ impl DirectColumn {
         self.charges.begin();
         let result = guarded(TableFormat::Parquet, || {
             read(self).map_err(|error| {
-                let column = self.file.metadata().file_metadata().schema_descr().column(self.leaf);
+                let column = self.file.leaves().column(self.leaf);
                 format!("column {}: {error}", shorten(column.name().as_bytes()))
             })
         });

@@ -34,8 +34,8 @@ impl OutputColumn {
     /// Wraps a column's page reader. Returns `None` if its strings are too long to be copied.
     pub(crate) fn new(mut pages: DirectColumn) -> Option<Self> {
         let is_short = |group| {
-            let chunk = pages.file.metadata().row_group(group).column(pages.leaf);
-            chunk.uncompressed_size() <= ROW_TEXT_BYTES_MAX.saturating_mul(chunk.num_values()).min(CHUNK_TEXT_BYTES_MAX)
+            let chunk = pages.file.chunk(group, pages.leaf);
+            chunk.uncompressed <= ROW_TEXT_BYTES_MAX.saturating_mul(chunk.values).min(CHUNK_TEXT_BYTES_MAX)
         };
         if pages.storage == Storage::Text && !pages.groups.clone().all(is_short) {
             return None;

@@ -1,6 +1,7 @@
 //! Tests on files from other writers, both intact and corrupt.
 
 mod datasets;
+mod footers;
 mod pages;
 
 use super::{
@@ -767,7 +768,7 @@ fn packed_file_omits_page_indexes_of_unread_row_groups() {
     let packed = file.packing(&(3_000..6_000), None).read(file.source(), 0, usize::MAX).unwrap().into();
     let part = super::unpack(TableFormat::Parquet, &packed).unwrap();
     for (group, is_packed) in [false, true, false].into_iter().enumerate() {
-        let chunk = file.parquet().unwrap().metadata().row_group(group).column(0);
+        let chunk = file.parquet().unwrap().metadata().unwrap().row_group(group).column(0);
         for offset in [chunk.column_index_offset(), chunk.offset_index_offset()] {
             assert_eq!(part.read(offset.unwrap() as u64, 1).is_ok(), is_packed);
         }
