@@ -318,6 +318,30 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn input_deleted_during_a_job_is_unreadable() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, "x\n".to_owned() + &"1\n".repeat(500_000)).expect("written");
+        let schema = quipu_calc::table::infer_bytes(b"x\n1\n", true, Default::default()).expect("a table").schema;
+        let input = TableInput::Shared { path: file.path().display().to_string(), version: None };
+        // The output is so long that the job cannot end before it is read.
+        let formula = format!("\"{}\"", "a".repeat(1_000));
+        let spec = JobSpec::new(JobKind::Map { formula, condition: None, name: "y".into(), schema, input });
+        let cluster = started(1).await;
+        let service = cluster.service();
+        let job = service.submit(SubmitRequest { spec, ..sweep(0) }).await.expect("accepted").id;
+        let mut results = service.results(job).await.expect("results");
+        results.next().await.expect("rows").expect("no error");
+        drop(file);
+        let error = loop {
+            if let Err(error) = timeout(DEADLINE, results.next()).await.expect("in time").expect("the job fails") {
+                break error;
+            }
+        };
+        assert_eq!(error.known_code(), Some(Code::UnreadableTable), "{error}");
+        cluster.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn back_to_back_jobs_all_succeed() {
         // A dispatcher that is still serving the previous job must not see a job before its spec is available, or the
         // job fails with `unknown_job`.

@@ -14,7 +14,7 @@ use quipu_node::probe::ProbedStorage;
 use quipu_spec::error::Code;
 use quipu_spec::job::{JobKind, TableInput};
 use quipu_spec::stage::Stage;
-use quipu_spec::storage::{PinnedInput, StorageFault, StorageProblem, normalized_dir};
+use quipu_spec::storage::{PinnedInput, StorageFault, StorageNeeds, StorageProblem, normalized_dir};
 use std::sync::Arc;
 
 pub(crate) fn probed(storage: &SharedStorage) -> ProbedStorage {
@@ -31,7 +31,7 @@ pub(crate) fn guarded(
 ) -> Result<ProgramOutput, AttemptFailure> {
     // An embedded worker needs no check, because it shares its master's storage.
     if storage.folders == SharedDirs::Any {
-        return execute();
+        return execute().map_err(|failure| finalize_if_unreadable(failure, task, storage));
     }
     let own = probed(storage);
     let sink = task.job.sink.get().filter(|sink| !sink.only_compares);
@@ -90,6 +90,22 @@ pub(crate) fn guarded(
     result
 }
 
+/// Makes the failure of an embedded worker final if an input file was deleted or may no longer be read. No other worker
+/// could read the file, so retries would only end in `poison_shard`.
+fn finalize_if_unreadable(failure: AttemptFailure, task: &ShardTask, storage: &Arc<SharedStorage>) -> AttemptFailure {
+    if failure.code.is_some() || failure.lost.is_some() || task.control.is_cancelled() {
+        return failure;
+    }
+    let mut files = inputs_of(task, storage);
+    files.retain(|input| matches!(input, PinnedInput::File { .. }));
+    match probed(storage).read(files) {
+        Some((_, StorageProblem::Missing | StorageProblem::Denied(_) | StorageProblem::BadPath(_))) => {
+            AttemptFailure { code: Some(Code::UnreadableTable), ..failure }
+        }
+        _ => failure,
+    }
+}
+
 /// Returns the files and objects that a shard reads in place.
 fn inputs_of(task: &ShardTask, storage: &Arc<SharedStorage>) -> Vec<PinnedInput> {
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
@@ -103,6 +119,13 @@ fn inputs_of(task: &ShardTask, storage: &Arc<SharedStorage>) -> Vec<PinnedInput>
             let spans = PartSlices::parse(list, storage.clone());
             spans.iter().flat_map(PartSlices::part_locations).filter_map(PinnedInput::from_location).collect()
         }
+        // The lease of a scanned shard does not name its files.
+        TaskInput::Here(ProgramInput::Scanned(_)) => match &task.job.spec.kind {
+            JobKind::Map { input: TableInput::Dataset(dataset), .. } => {
+                dataset.parts.iter().filter_map(|part| PinnedInput::from_location(&part.place)).collect()
+            }
+            _ => StorageNeeds::from_spec(&task.job.spec).inputs,
+        },
         _ => Vec::new(),
     }
 }
