@@ -102,6 +102,9 @@ impl Failure {
             }
             io::ErrorKind::NotFound => Self::usage(format!("write {to}: its directory does not exist")),
             io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory => Self::usage(format!("write {to}: {error}")),
+            io::ErrorKind::InvalidFilename => Self::new(Exit::Internal, format!("write {to}: {error}")).hint(
+                "most file systems limit a name to 255 bytes, including a partition's percent-encoded NAME=VALUE",
+            ),
             _ => Self::new(Exit::Internal, format!("write {to}: {error}")),
         }
     }
