@@ -23,7 +23,6 @@ use quipu_dataset::SharedStorage;
 use quipu_net::supervise::{ChildSpec, RestartIntensity, Supervisor, SupervisorArgs, SupervisorMessage, shut_down};
 use quipu_net::wire::SPARE_SLOTS;
 use quipu_spec::evaluation::FormulaLimits;
-use ractor::thread_local::{ThreadLocalActor, ThreadLocalActorSpawner};
 use ractor::{Actor, ActorRef, SpawnErr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -164,9 +163,7 @@ fn executor_child(
             let Some(agent) = agent.borrow().clone() else {
                 return Err(SpawnErr::StartupFailed("the agent starts before its executors".into()));
             };
-            let args = args(slot, agent);
-            let spawner = ThreadLocalActorSpawner::new();
-            let (executor, _) = Executor::spawn_linked(None, args, supervisor, spawner).await?;
+            let executor = Executor::start(args(slot, agent), supervisor).await?;
             executors.lock()[slot] = Some(executor.clone());
             Ok(executor.get_cell())
         }

@@ -23,12 +23,12 @@ use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::error::Code;
 use quipu_spec::job::{JobKind, TableInput};
 use quipu_spec::stage::{Stage, WindowStep};
-use ractor::thread_local::ThreadLocalActor;
-use ractor::{ActorProcessingErr, ActorRef};
+use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::sync::oneshot;
 
 /// A hook that is called with each task before it runs. Tests use it to inject a panic.
 pub(crate) type BeforeTask = Arc<dyn Fn(&ShardTask) + Send + Sync>;
@@ -47,10 +47,39 @@ pub(crate) struct ExecutorArgs {
     pub before_task: Option<BeforeTask>,
 }
 
-#[derive(Default)]
 pub(crate) struct Executor;
 
-impl ThreadLocalActor for Executor {
+impl Executor {
+    /// Starts an executor on a new thread, which ends with it.
+    ///
+    /// The thread's runtime has no I/O driver, because a running shard would block it. ractor's thread-local spawner
+    /// has one, which takes four file descriptors, and panics if it cannot get them or a thread.
+    pub(crate) async fn start(
+        args: ExecutorArgs,
+        supervisor: ActorCell,
+    ) -> Result<ActorRef<ExecutorMessage>, SpawnErr> {
+        let failure = |error| SpawnErr::StartupFailed(format!("start an executor's thread: {error}").into());
+        let (sender, started) = oneshot::channel();
+        let run = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failure);
+            let spawned = runtime.and_then(|runtime| {
+                Ok((runtime.block_on(Actor::spawn_linked(None, Self, args, supervisor))?, runtime))
+            });
+            match spawned {
+                Ok(((executor, ended), runtime)) => {
+                    // The supervisor stops the executor even if the caller is gone, and is told how it ended.
+                    let _ = sender.send(Ok(executor));
+                    let _ = runtime.block_on(ended);
+                }
+                Err(error) => drop(sender.send(Err(error))),
+            }
+        };
+        std::thread::Builder::new().spawn(run).map_err(failure)?;
+        started.await.map_err(|error| SpawnErr::StartupFailed(error.into()))?
+    }
+}
+
+impl Actor for Executor {
     type Msg = ExecutorMessage;
     type State = ExecutorArgs;
     type Arguments = ExecutorArgs;
