@@ -189,8 +189,9 @@ impl StagedOutput {
         // which other writers can tell whether the run has died.
         let claims = self.is_direct() && !session.remote;
         let (job, target) = (spec.clone(), self.0.with_key(key));
+        let slots = session.planner.config.worker.slots;
         let begin = move || {
-            let mut writer = target.begin_run(job, codec)?;
+            let mut writer = target.begin_run(job, codec)?.with_slots(slots);
             if claims && !writer.is_repeat() {
                 writer.claim()?;
             }

@@ -230,6 +230,7 @@ pub struct DatasetWriter {
     spec: JobSpec,
     limits: FormulaLimits,
     splitter: Splitter,
+    slots: u32,
     run: DatasetRun,
     warnings: Vec<String>,
     /// The lock that shows other processes that the run is alive.
@@ -274,6 +275,7 @@ impl DatasetWriter {
             spec,
             limits,
             splitter,
+            slots: 0,
             run,
             warnings: Vec::new(),
             owner: None,
@@ -282,6 +284,12 @@ impl DatasetWriter {
             lists_other_files: true,
             is_repeat: false,
         }
+    }
+
+    /// Limits the cores on which [`Self::stage`] partitions rows, like `worker.slots`. The default, 0, allows all.
+    pub fn with_slots(mut self, slots: u32) -> Self {
+        self.slots = slots;
+        self
     }
 
     /// Returns warnings about other tables in, above or below the directory, whose rows readers would get together with
@@ -348,7 +356,7 @@ impl DatasetWriter {
         let extends_parquet = self.splitter.format == RowFormat::Parquet && enums::keeps_rows(self.mode);
         let mut uploads = UploadQueue::new(&self.dir.stores, UPLOADING_BYTES_MAX);
         let upload_error = |FailedUpload { url, error }| DatasetError::object(&url, error);
-        let split = self.splitter.split(results, &mut |dirs, bytes, rows| {
+        let split = self.splitter.split_on(self.slots, results, &mut |dirs, bytes, rows| {
             let file = if extends_parquet {
                 enum_columns.conform(&[bytes], || enums::stored_types(&self.dir, None)).map_err(|error| {
                     failure = Some(error);

@@ -84,15 +84,19 @@ impl Splitter {
     /// Reads `results` to their end, and passes each file to `sink`. Partitioned Parquet is decoded and encoded on
     /// several threads, which changes neither the files nor their order.
     pub fn split(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
-        self.split_stream(results, &mut contiguous(sink))
+        self.split_on(0, results, sink)
     }
 
-    fn split_stream(&self, mut results: impl BufRead, sink: SegmentSink<'_>) -> io::Result<()> {
+    /// Like [`Self::split`], on at most `slots` cores, or on all if it is 0.
+    pub(super) fn split_on(&self, slots: u32, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
+        let threads = if slots == 0 { quipu_calc::cores() } else { slots as usize };
+        self.split_stream(results, threads.min(THREADS_MAX), &mut contiguous(sink))
+    }
+
+    fn split_stream(&self, mut results: impl BufRead, threads: usize, sink: SegmentSink<'_>) -> io::Result<()> {
         match self.format {
             RowFormat::Csv => self.split_csv(results, sink),
-            RowFormat::Parquet => {
-                self.split_parquet(&mut || next_group(&mut results), quipu_calc::cores().min(THREADS_MAX), sink)
-            }
+            RowFormat::Parquet => self.split_parquet(&mut || next_group(&mut results), threads, sink),
             _ => self.split_json(results, sink),
         }
     }
@@ -108,7 +112,7 @@ impl Splitter {
         if self.format != RowFormat::Parquet {
             return match self.as_one_file(&results) {
                 Some(file) => sink("", one_segment(file.bytes), file.rows),
-                None => self.split_stream(results.reader(), sink),
+                None => self.split_stream(results.reader(), 1, sink),
             };
         }
         let mut groups = || {
@@ -434,12 +438,14 @@ mod tests {
         ParquetJoiner::file_of(batches, batches[0].schema_ref().metadata(), Codec::Snappy).unwrap().into()
     }
 
-    fn split(groups: Vec<io::Result<Bytes>>, threads: usize, sink: FileSink<'_>) -> io::Result<()> {
+    fn splitter() -> Splitter {
         let (partition_by, file_rows) = (vec!["k".into()], 2 * GROUP_ROWS as u64);
-        let splitter =
-            Splitter { format: RowFormat::Parquet, delimiter: b',', partition_by, file_rows, codec: Codec::Snappy };
+        Splitter { format: RowFormat::Parquet, delimiter: b',', partition_by, file_rows, codec: Codec::Snappy }
+    }
+
+    fn split(groups: Vec<io::Result<Bytes>>, threads: usize, sink: FileSink<'_>) -> io::Result<()> {
         let mut groups = [Ok(file(&[batch(0, false).slice(0, 0)]))].into_iter().chain(groups);
-        splitter.split_parquet(&mut || groups.next().transpose(), threads, &mut contiguous(sink))
+        splitter().split_parquet(&mut || groups.next().transpose(), threads, &mut contiguous(sink))
     }
 
     #[test]
@@ -476,5 +482,17 @@ mod tests {
         let groups = || vec![Ok(group.clone()), Ok(group.clone()), Err(io::Error::other("read"))];
         assert_eq!(split(groups(), 2, &mut |_, _, _| Ok(())).unwrap_err().to_string(), "read");
         assert_eq!(split(groups(), 2, &mut |_, _, _| Err(io::Error::other("sink"))).unwrap_err().to_string(), "sink");
+    }
+
+    #[test]
+    fn slots_limit_the_row_groups_that_are_decoded_at_once() {
+        let framed = |file: Bytes| [&(file.len() as u64).to_le_bytes(), &file[..]].concat();
+        let group = framed(file(&[batch(0, false)]));
+        let results = [framed(file(&[batch(0, false).slice(0, 0)])), group.repeat(12)].concat();
+        for (slots, ahead) in [(1, 0), (3, 3), (100, THREADS_MAX)] {
+            let mut unread = &results[..];
+            splitter().split_on(slots, &mut unread, &mut |_, _, _| Err(io::Error::other("sink"))).unwrap_err();
+            assert_eq!(unread.len() / group.len(), 10 - ahead, "the first files take two row groups");
+        }
     }
 }
