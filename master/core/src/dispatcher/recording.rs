@@ -94,8 +94,12 @@ impl Recorder {
         self.proposed += 1;
         let span = ctx.attempts().recording(&lease, unix_ms());
         let may_wait = may_wait(ctx, &completion);
-        self.batch
-            .push((Box::new(RecordedShard { number: self.proposed, lease, completion, stored, hidden_rows }), span));
+        let shard = RecordedShard { number: self.proposed, lease, completion, stored, hidden_rows };
+        self.add_to_batch(ctx, shard, span, may_wait);
+    }
+
+    fn add_to_batch(&mut self, ctx: &Context, shard: RecordedShard, span: Option<TraceSpan>, may_wait: bool) {
+        self.batch.push((Box::new(shard), span));
         if !may_wait || self.batch.len() >= BATCH_SHARDS_MAX {
             self.flush(ctx);
         } else if self.batch.len() == 1 {
@@ -171,4 +175,45 @@ fn may_wait(ctx: &Context, done: &Completion) -> bool {
         _ => false,
     };
     is_small && done.errors.is_empty() && ctx.store().is_durable() && ctx.job(done.job).is_some_and(bypasses_master)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dispatcher::tests::Bench;
+    use quipu_spec::ids::{AttemptId, Epoch, JobId, ShardId};
+
+    fn shard(number: u64) -> RecordedShard {
+        let lease = Lease { epoch: Epoch(1), job: JobId(1), shard: ShardId(0), attempt: AttemptId(1) };
+        let completion = Completion {
+            job: lease.job,
+            epoch: lease.epoch,
+            shard: lease.shard,
+            first_row: 0,
+            rows: 1,
+            failed: 0,
+            errors: Vec::new(),
+            output: OutputRecord::Inline(Default::default()),
+            made_by: None,
+            spool: None,
+        };
+        RecordedShard { number, lease, completion, stored: None, hidden_rows: 0 }
+    }
+
+    #[tokio::test]
+    async fn timer_ends_with_its_batch() {
+        let bench = Bench::start(10, |kv| kv).await;
+        let (ctx, mut recorder) = (bench.context(), Recorder::default());
+        // The clock stands still, so a timer can end only by being aborted.
+        tokio::time::pause();
+        for first in [1, 3] {
+            recorder.add_to_batch(&ctx, shard(first), None, true);
+            let timer = recorder.batch_timer.clone().expect("each batch has a timer");
+            tokio::task::yield_now().await;
+            assert!(!timer.is_finished());
+            recorder.add_to_batch(&ctx, shard(first + 1), None, false);
+            tokio::task::yield_now().await;
+            assert!(timer.is_finished());
+        }
+    }
 }

@@ -263,3 +263,41 @@ fn affinity(spec: &JobSpec) -> u64 {
     first.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
     u64::from_le_bytes(first)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_spec::job::{ColumnType, Reduction, TableColumn, TableFormat, TableSchema};
+    use serde_json::{from_value, json};
+
+    fn grouped(format: TableFormat, condition: Option<String>, is_direct: bool) -> JobSpec {
+        let columns = vec![TableColumn::new("x", "x", ColumnType::Int)];
+        let schema = TableSchema { format, delimiter: b',', columns, arrow: None };
+        let input = TableInput::Shared { path: "/data/in".into(), version: None };
+        JobSpec {
+            by: vec!["x".into()],
+            reductions: vec![Reduction::Sum],
+            sink: is_direct.then(|| from_value(json!({ "folder": "/data/out/" })).expect("a sink")),
+            ..JobSpec::new(JobKind::Map { formula: "x".into(), condition, name: "y".into(), schema, input })
+        }
+    }
+
+    #[test]
+    fn direct_job_that_groups_all_rows_has_longer_first_shards() {
+        let dirs = SharedDirs::Below(vec!["/data".into()]);
+        let admission = Admission::new(&Default::default(), &Default::default(), dirs);
+        // One program gives all cases the same cost per row.
+        let spec = grouped(TableFormat::Csv, None, false);
+        let program = JobProgram::compile(&spec, &Default::default(), TierChoice::Auto).expect("a job");
+        for (format, condition, is_direct, factor) in [
+            (TableFormat::Parquet, None, true, EVEN_ROWS_FACTOR),
+            (TableFormat::Parquet, None, false, 1),
+            (TableFormat::Parquet, Some("x > 0".into()), true, 1),
+            (TableFormat::Csv, None, true, 1),
+        ] {
+            let spec = grouped(format, condition, is_direct);
+            let usual_rows = plan(&program, &spec).initial_rows;
+            assert_eq!(admission.plan(&program, &spec).initial_rows, factor * usual_rows, "{spec:?}");
+        }
+    }
+}

@@ -12,7 +12,7 @@ mod transfers;
 mod verification;
 mod workers;
 
-use super::{DispatcherArgs, DispatcherHandle, DispatcherMessage, WorkerConnection};
+use super::{Context, DispatcherArgs, DispatcherHandle, DispatcherMessage, WorkerConnection};
 use crate::jobs::admission::Admission;
 use crate::jobs::entry::JobTable;
 use crate::jobs::opening::{JobOpener, ResultStorage};
@@ -35,7 +35,7 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
 use quipu_spec::block::RowError;
 use quipu_spec::evaluation::EvalTier;
-use quipu_spec::ids::{Generation, JobId, NodeId, Role, WorkerId};
+use quipu_spec::ids::{Epoch, Generation, JobId, NodeId, Role, WorkerId};
 use quipu_spec::job::{
     Axis, AxisValues, ColumnType, JobKind, JobSpec, TableColumn, TableFormat, TableInput, TableSchema,
 };
@@ -121,7 +121,8 @@ impl Worker {
 }
 
 /// A test master without network listeners.
-struct Bench {
+pub(super) struct Bench {
+    args: DispatcherArgs,
     tree: MasterTree,
     master: MasterService,
     opener: JobOpener,
@@ -130,7 +131,7 @@ struct Bench {
 
 impl Bench {
     /// Starts a master with a store in a temporary directory, whose tables are wrapped by `through`.
-    async fn start(jobs_active_max: usize, through: impl FnOnce(Arc<dyn Kv>) -> Arc<dyn Kv>) -> Self {
+    pub(super) async fn start(jobs_active_max: usize, through: impl FnOnce(Arc<dyn Kv>) -> Arc<dyn Kv>) -> Self {
         Self::start_with(jobs_active_max, through, |sequencer| sequencer).await
     }
 
@@ -169,7 +170,7 @@ impl Bench {
             metrics: Default::default(),
         };
         let nodes = Arc::clone(&args.nodes);
-        let tree = MasterTree::start(args).await.expect("starts");
+        let tree = MasterTree::start(args.clone()).await.expect("starts");
         let service = MasterService {
             scaler: crate::scaling::Autoscaler::new(Default::default(), &jobs, &nodes),
             dispatcher: tree.dispatcher(),
@@ -181,7 +182,12 @@ impl Bench {
             masters: None,
             eval: EvalEngine::new(EvalConfig::default()),
         };
-        Self { tree, master: service, opener, dir }
+        Self { args, tree, master: service, opener, dir }
+    }
+
+    /// Returns a context in which to test one part of the dispatcher alone.
+    pub(super) fn context(&self) -> Context {
+        Context { args: self.args.clone(), myself: self.dispatcher().cell().into(), epoch: Epoch(1) }
     }
 
     fn dispatcher(&self) -> DispatcherHandle {
