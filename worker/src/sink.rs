@@ -204,7 +204,7 @@ impl<'a> ShardWriter<'a> {
         self.staged.last().into_iter().for_each(StagedFile::release_pages);
         let temporary =
             format!("{}{}", sink.dataset.folder, private_path(&sink.dataset.run, &format!("{}.tmp", Uuid::new_v4())));
-        let staged = storage.output_folders.stage(whole.as_ref(), temporary.as_ref(), &segments);
+        let staged = storage.output_folders.stage_segments(whole.as_ref(), temporary.as_ref(), &segments);
         self.staged.push(staged.map_err(|error| write_failure(sink, error))?);
         Ok(())
     }

@@ -78,6 +78,12 @@ impl SharedDirs {
         })
     }
 
+    /// An alias of [`Self::dir_of`], kept for backward compatibility.
+    #[doc(hidden)]
+    pub fn folder_of(&self, path: &Path) -> Result<Option<&Path>, SharedFileError> {
+        self.dir_of(path)
+    }
+
     /// Opens a file below a shared directory. `dir` is the directory to which another node confined the file. It is
     /// used only if it lies within this node's own shared directory.
     pub fn open(&self, dir: Option<&Path>, path: &Path) -> Result<File, SharedFileError> {

@@ -82,9 +82,14 @@ impl SharedDirs {
         })
     }
 
-    /// Writes `segments` to `temporary` like [`Self::write`], but does not sync or rename the file. The kernel writes
+    /// Writes `bytes` to `temporary` like [`Self::write`], but does not sync or rename the file. The kernel writes
     /// the data to disk in the background.
-    pub fn stage(
+    pub fn stage(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<StagedFile<'_>, SharedFileError> {
+        self.stage_segments(path, temporary, &[bytes])
+    }
+
+    /// Like [`Self::stage`], for a file in consecutive segments.
+    pub fn stage_segments(
         &self,
         path: &Path,
         temporary: &Path,
@@ -290,7 +295,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (dirs, at) = (SharedDirs::Any, |name| root.path().join(name));
         let staged = [("a", "1"), ("b", "2"), ("c", "3")]
-            .map(|(name, temporary)| dirs.stage(&at(name), &at(temporary), &[name]).unwrap());
+            .map(|(name, temporary)| dirs.stage(&at(name), &at(temporary), name.as_bytes()).unwrap());
         assert!(!at("a").exists());
         StagedFile::commit_all(&staged[..2]).unwrap();
         drop(staged);
@@ -302,7 +307,7 @@ mod tests {
     fn commit_does_not_recreate_a_removed_output_directory() {
         let root = tempfile::tempdir().unwrap();
         let (dirs, output) = (SharedDirs::Any, root.path().join("out"));
-        let staged = dirs.stage(&output.join("a"), &output.join("_staging/1"), &[b"x"]).unwrap();
+        let staged = dirs.stage(&output.join("a"), &output.join("_staging/1"), b"x").unwrap();
         fs::remove_dir_all(&output).unwrap();
         assert!(StagedFile::commit_all(&[staged]).is_err());
         assert!(!output.exists());
@@ -333,5 +338,13 @@ mod tests {
             assert!(dirs.write(&path, &root.path().join("1"), b"x").unwrap_err().is_refusal(), "{path:?}");
         }
         assert_eq!(fs::read_dir(&other).unwrap().count(), 0);
+    }
+
+    /// Users of `quipu` reach these methods through `SharedStorage`. The release fixtures cannot name their type.
+    #[test]
+    fn released_methods_keep_their_signatures() {
+        type Outcome<T> = Result<T, SharedFileError>;
+        let _: for<'a> fn(&'a SharedDirs, &Path, &Path, &[u8]) -> Outcome<StagedFile<'a>> = SharedDirs::stage;
+        let _: for<'a> fn(&'a SharedDirs, &Path) -> Outcome<Option<&'a Path>> = SharedDirs::folder_of;
     }
 }
