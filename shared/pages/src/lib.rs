@@ -34,7 +34,7 @@ pub use groups::{ChunkFacts, RowGroups};
 pub use headers::{ChunkDamage, check_chunk};
 pub use kept::{Decoded, KeptPages};
 pub use legacy::{decode_footer, without_bounds};
-pub use pages::{CheckedPages, value_bytes};
+pub use pages::{CheckedPages, small_chunks, value_bytes};
 pub use source::{SharedSource, Source, SourceRead};
 pub use thrift::{ThriftError, check_footer, check_structure};
 

@@ -36,8 +36,9 @@ const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
 const SPLIT_BYTES_MIN: u32 = 128 * 1024;
 /// A column chunk of a local file is read at once if it has at most this size. Otherwise each page takes two reads.
 const SMALL_CHUNK_BYTES_MAX: u64 = 32 * 1024;
-/// The same limit for a chunk with a dictionary, whose pages are not streamed, if it lies within the shard.
-const CODED_CHUNK_BYTES_MAX: u64 = 256 * 1024;
+/// The same limit for a chunk with a dictionary, whose pages are not streamed, if it lies within the shard. It also
+/// limits the total size of chunks that are read together.
+const CHUNKS_BYTES_MAX: u64 = 256 * 1024;
 /// Small chunks are read at once only while less than `1 / SMALL_CHUNKS_PART` of the memory budget is used.
 const SMALL_CHUNKS_PART: u64 = 16;
 /// Bytes of the repetition and definition levels of one value of a nested column.
@@ -59,15 +60,29 @@ impl AsRef<[u8]> for ChargedBytes {
     }
 }
 
-/// Returns a source that holds the bytes of `chunk` in memory, if the chunk is small and in a local file.
-fn small_chunk(source: &Source, chunk: &ChunkFacts, is_shared: bool, charges: &PageCharges) -> Option<SharedSource> {
+/// Returns a source that holds `chunks` in memory, if they are all small and in a local file. Adjacent chunks take one
+/// read. The chunks must lie within the file, in ascending order.
+pub fn small_chunks(
+    source: &Source,
+    chunks: &[ChunkFacts],
+    is_shared: bool,
+    charges: &PageCharges,
+) -> Option<SharedSource> {
     let Source::File { len, .. } = source else { return None };
-    let size_max = if chunk.has_dictionary && !is_shared { CODED_CHUNK_BYTES_MAX } else { SMALL_CHUNK_BYTES_MAX };
-    let (start, size) = Some((chunk.start, chunk.len)).filter(|(_, size)| *size <= size_max)?;
+    let is_small = |chunk: &ChunkFacts| chunk.len <= SMALL_CHUNK_BYTES_MAX || (chunk.has_dictionary && !is_shared);
+    let size = chunks.iter().map(|chunk| chunk.len).fold(0, u64::saturating_add);
+    let are_disjoint = chunks.is_sorted_by(|one, next| one.start + one.len <= next.start);
+    if size > CHUNKS_BYTES_MAX || !are_disjoint || !chunks.iter().all(is_small) {
+        return None;
+    }
     let budget = Some(charges.memory.budget()).filter(|budget| budget.used() < budget.max() / SMALL_CHUNKS_PART)?;
     let charge = Arc::new(budget.charge(size).ok()?);
-    let bytes = Bytes::from_owner(ChargedBytes { bytes: source.read(start, size as usize).ok()?, _charge: charge });
-    Some(SharedSource(Arc::new(Source::Parts { parts: vec![(start, bytes)], len: *len })))
+    let read = |run: &[ChunkFacts]| {
+        let bytes = source.read(run[0].start, run.iter().map(|chunk| chunk.len as usize).sum()).ok()?;
+        Some((run[0].start, Bytes::from_owner(ChargedBytes { bytes, _charge: Arc::clone(&charge) })))
+    };
+    let parts = chunks.chunk_by(|one, next| one.start + one.len == next.start).map(read).collect::<Option<_>>()?;
+    Some(SharedSource(Arc::new(Source::Parts { parts, len: *len })))
 }
 
 /// Returns the bytes per decoded value of a column.
@@ -117,7 +132,7 @@ impl CheckedPages {
         is_shared: bool,
         charges: Arc<PageCharges>,
     ) -> Result<Self> {
-        let source = small_chunk(&source.0, chunk, is_shared, &charges).unwrap_or_else(|| source.clone());
+        let source = small_chunks(&source.0, &[*chunk], is_shared, &charges).unwrap_or_else(|| source.clone());
         let (ahead, ahead_charge) = walk(&source, chunk, &charges)?;
         let levels = [descriptor.max_rep_level(), descriptor.max_def_level()];
         let value_bytes = value_bytes(descriptor);

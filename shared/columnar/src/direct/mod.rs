@@ -13,7 +13,7 @@ use super::statistics::{covers, ends};
 use arrow_schema::DataType;
 use parquet::basic::{Encoding, EncodingMask};
 use quipu_kernel::columns::make_canonical;
-use quipu_pages::{CheckedPages, ChunkReader, DecodedCells, PageCharges, Storage};
+use quipu_pages::{CheckedPages, ChunkReader, DecodedCells, PageCharges, SharedSource, Storage, small_chunks};
 use quipu_spec::block::Column;
 use quipu_spec::job::{TableColumn, TableFormat};
 use quipu_table_base::{STRING_CELL_BYTES_MAX, TableError, shorten};
@@ -25,6 +25,8 @@ pub(super) use output::OutputColumn;
 /// A reader of one column over the rows of a shard.
 pub(super) struct DirectColumn {
     file: Arc<ParquetFile>,
+    /// The file's bytes, or a copy that includes the column's only chunk.
+    source: SharedSource,
     leaf: usize,
     stored: DataType,
     storage: Storage,
@@ -64,6 +66,7 @@ impl DirectColumn {
         }
         let (file, gaps, charges) = (Arc::clone(file), Arc::clone(gaps), Arc::clone(charges));
         Some(Self {
+            source: file.shared_source(),
             file,
             leaf,
             stored,
@@ -75,6 +78,17 @@ impl DirectColumn {
             charges,
             chunk: None,
         })
+    }
+
+    /// Reads the chunks of `columns`, which cover the same rows of a file, if they are small and in one row group.
+    pub(super) fn read_together<'c>(columns: impl Iterator<Item = &'c mut Self>) {
+        let columns = Vec::from_iter(columns.filter(|column| column.groups.len() == 1 && column.chunk.is_none()));
+        let [Self { file, groups, charges, .. }, _, ..] = &columns[..] else { return };
+        let mut chunks = Vec::from_iter(columns.iter().map(|column| *file.chunk(groups.start, column.leaf)));
+        chunks.sort_unstable_by_key(|chunk| chunk.start);
+        if let Some(source) = small_chunks(file.source(), &chunks, true, charges) {
+            columns.into_iter().for_each(|column| column.source = source.clone());
+        }
     }
 
     /// Returns whether the metadata proves that no cell in `rows` is an out-of-range date or an overlong string. Only
@@ -177,7 +191,7 @@ impl DirectColumn {
                 let descriptor = &self.file.leaves().columns()[self.leaf];
                 let is_shared = number == self.groups.start || number + 1 == self.groups.end;
                 let pages = CheckedPages::open(
-                    &self.file.shared_source(),
+                    &self.source,
                     self.file.chunk(number, self.leaf),
                     descriptor,
                     is_shared,

@@ -78,6 +78,10 @@ impl ColumnSources {
             needs_all_rows[*slot] |= input.is_none();
             inputs.push(input);
         }
+        // A predicate may leave no row for which the other columns are needed.
+        if plan.predicates.is_empty() {
+            DirectColumn::read_together(inputs.iter_mut().flatten());
+        }
         let mut left = Vec::new();
         let source = |((column, origin), needs_all_rows): ((&PlannedColumn, &ColumnOrigin), bool)| {
             let stored = match origin {

@@ -184,3 +184,19 @@ fn large_dictionary_serves_sparse_and_dense_selections() {
         }
     }
 }
+
+#[test]
+fn small_chunks_are_read_together_before_the_first_block() {
+    let (bytes, wanted) = (written(&table(900), WriterProperties::default()), [6, 0, 1, 4, 7]);
+    let (schema, mut file) = (schema(&bytes), tempfile::tempfile().unwrap());
+    std::io::Write::write_all(&mut file, &bytes).unwrap();
+    let local = ColumnarFile::open(schema.format, Source::file(file.try_clone().unwrap()).unwrap()).unwrap();
+    let readers = [local, open(&bytes)].map(|file| reader(&file, &schema, &wanted, Decode::Wanted, 0..900).unwrap());
+    file.set_len(0).unwrap();
+    let [own, expected] = readers.map(|mut reader| {
+        let mut block = Block::default();
+        reader.next_block(&mut block).unwrap();
+        (block.columns, block.nulls)
+    });
+    assert!(own == expected);
+}
