@@ -3,7 +3,7 @@
 use super::cells::Faults;
 use super::guard::invalid;
 use super::retype::retyped;
-use super::scan::{BlockColumn, FileScan, ScanPlan, rows_within};
+use super::scan::{BlockColumn, FileScan, ScanPlan, map_slots, rows_within};
 use super::{
     ColumnOrigin, ColumnarFile, Decode, FileSlice, KeptPages, ROW_BYTES_AT_ONCE, RowsRequest, arrow_schema,
     unfolded_bytes,
@@ -268,11 +268,10 @@ impl ColumnarReader {
 
     /// Returns an array of `len` rows for each of the plan's columns.
     fn read_arrays(&mut self, offsets: Option<&[u32]>, len: usize) -> Result<Vec<ArrayRef>, TableError> {
-        let mut arrays = Vec::<ArrayRef>::with_capacity(self.plan.columns.len());
-        for (slot, column) in self.plan.columns.iter().enumerate() {
+        map_slots(&self.plan, self.scans.last().is_some_and(|scan| scan.is_reversed), |slot| {
+            let column = &self.plan.columns[slot];
             if !column.is_output {
-                arrays.push(Arc::new(NullArray::new(len)));
-                continue;
+                return Ok(Arc::new(NullArray::new(len)) as ArrayRef);
             }
             let mut parts = Vec::new();
             for (scan, _, offsets) in segments(&mut self.scans, offsets) {
@@ -281,10 +280,8 @@ impl ColumnarReader {
             if parts.len() > 1 {
                 self.plan.memory.grow(&mut self.joined, parts.iter().map(|part| unfolded_bytes(part)).sum())?;
             }
-            let whole = concatenated(parts, column.field.data_type());
-            arrays.push(whole.map_err(|error| invalid(self.plan.format, error))?);
-        }
-        Ok(arrays)
+            concatenated(parts, column.field.data_type()).map_err(|error| invalid(self.plan.format, error))
+        })
     }
 
     fn batch(&self, arrays: Vec<ArrayRef>, len: usize) -> Result<RecordBatch, TableError> {

@@ -8,6 +8,7 @@ use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::KeptMemory;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum number of cached pages or record batches: enough for one page per column for a few concurrent shards.
 const PARTS_KEPT_MAX: usize = 64;
@@ -26,6 +27,7 @@ pub enum Decoded {
 pub struct KeptPages {
     /// The entries, oldest first.
     parts: Mutex<VecDeque<KeptPart>>,
+    is_reversed: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -38,6 +40,12 @@ struct KeptPart {
 }
 
 impl KeptPages {
+    /// Returns whether the next scan of the file should decode its columns from last to first. Neighbouring shards
+    /// often need the same pages at the same time. In opposite orders, each decompresses half and finds the rest here.
+    pub fn next_is_reversed(&self) -> bool {
+        self.is_reversed.fetch_not(Ordering::Relaxed)
+    }
+
     /// Returns the cached page or record batch that starts at this offset of the file.
     pub fn get(&self, offset: u64) -> Option<Decoded> {
         self.claim(offset, 0)

@@ -13,6 +13,7 @@ use super::general;
 use super::groups::ChunkFacts;
 use super::headers::{PageFacts, walk};
 use super::kept::Decoded;
+use super::latest::{ChargedPage, LatestPages};
 use super::layout::PageLayout;
 use super::levels::{longest_record, longest_text};
 use super::literals::{LiteralReader, TAG_BYTES_MAX};
@@ -112,6 +113,7 @@ pub struct CheckedPages {
     levels: [i16; 2],
     value_bytes: u64,
     charges: Arc<PageCharges>,
+    latest: Option<Arc<LatestPages>>,
     /// The headers of the pages that have been neither read nor skipped, in file order.
     ahead: VecDeque<PageFacts>,
     /// A dictionary page that was skipped, and that the decoder may request later.
@@ -146,6 +148,7 @@ impl CheckedPages {
             levels,
             value_bytes,
             charges,
+            latest: None,
             values_bytes_max: ahead
                 .iter()
                 .filter(|page| !page.has_indexes)
@@ -175,6 +178,11 @@ impl CheckedPages {
         self
     }
 
+    /// Shares the pages with another reader of the same rows of the column, if `latest` is given.
+    pub fn sharing(self, latest: Option<Arc<LatestPages>>) -> Self {
+        Self { latest, ..self }
+    }
+
     /// Returns the number of rows in the next page of a flat column: `Some(None)` for a dictionary, and `None` at the
     /// end.
     pub(super) fn next_rows(&self) -> Option<Option<u64>> {
@@ -192,22 +200,23 @@ impl CheckedPages {
         plain.map(|page| (page.values.into(), page.uncompressed.max(page.size).into()))
     }
 
-    /// Keeps a page's memory charged to the budget for as long as a decoder uses the page.
-    fn hold(&mut self, facts: PageFacts, charge: Arc<Charge>) {
+    /// Returns a page, and keeps its memory charged to the budget for as long as a decoder uses it.
+    fn decode(&mut self, facts: PageFacts) -> Result<Page> {
+        let read = || self.read(facts).inspect(|(_, charge)| self.charges.hold(Arc::clone(charge)));
+        let (page, charge) = self.latest.as_ref().map_or_else(read, |latest| latest.get_or_read(facts, read))?;
         if !facts.is_data {
-            self._dictionary_charge = Some(Arc::clone(&charge));
+            self._dictionary_charge = Some(charge);
         }
-        self.charges.hold(charge);
+        Ok(page)
     }
 
     /// Returns the page from the cache, or else reads and checks it.
-    fn decode(&mut self, facts: PageFacts) -> Result<Page> {
-        let charges = Arc::clone(&self.charges);
+    fn read(&self, facts: PageFacts) -> Result<ChargedPage> {
+        let charges = &self.charges;
         let split = self.split.iter().find(|(offset, ..)| *offset == facts.offset);
         let (_, own_rows, other_rows) = split.copied().unwrap_or_default();
         if let Some(Decoded::Page(page, charge)) = charges.kept.claim(facts.offset, own_rows) {
-            self.hold(facts, charge);
-            return Ok(page);
+            return Ok((page, charge));
         }
         let bytes = u64::from(facts.uncompressed);
         // A dictionary page is decoded in full, so also charge the memory of all its decoded values.
@@ -225,16 +234,15 @@ impl CheckedPages {
         charges.granted(charges.memory.grow(&mut charge, expanded))?;
         let charge = Arc::new(charge);
         let page = with_charge(page, &charge);
-        self.hold(facts, Arc::clone(&charge));
         // Cache only compressed pages. An uncompressed page is as fast to read again, and caching it may keep the whole
         // input of a shard in memory.
         let other_rows = if self.is_sparse { 0 } else { other_rows };
         let rows_left = if self.is_shared && bytes >= KEPT_BYTES_MIN { u64::MAX } else { other_rows };
         // A neighbour may have decoded and cached the same page meanwhile, and will not claim it.
         if rows_left > 0 && u64::from(facts.size) < bytes && charges.kept.claim(facts.offset, own_rows).is_none() {
-            charges.kept.keep_for(facts.offset, Decoded::Page(page.clone(), charge), rows_left);
+            charges.kept.keep_for(facts.offset, Decoded::Page(page.clone(), Arc::clone(&charge)), rows_left);
         }
-        Ok(page)
+        Ok((page, charge))
     }
 
     pub(super) fn is_in_memory(&self) -> bool {

@@ -13,7 +13,9 @@ use super::statistics::{covers, ends};
 use arrow_schema::DataType;
 use parquet::basic::{Encoding, EncodingMask};
 use quipu_kernel::columns::make_canonical;
-use quipu_pages::{CheckedPages, ChunkReader, DecodedCells, PageCharges, SharedSource, Storage, small_chunks};
+use quipu_pages::{
+    CheckedPages, ChunkReader, DecodedCells, LatestPages, PageCharges, SharedSource, Storage, small_chunks,
+};
 use quipu_spec::block::Column;
 use quipu_spec::job::{TableColumn, TableFormat};
 use quipu_table_base::{STRING_CELL_BYTES_MAX, TableError, shorten};
@@ -39,6 +41,8 @@ pub(super) struct DirectColumn {
     /// and are returned as nulls.
     gaps: Arc<[Range<u64>]>,
     charges: Arc<PageCharges>,
+    /// The pages that are shared with the column's other reader, if it has two.
+    latest: Option<Arc<LatestPages>>,
     /// The open column chunk, with the number of its row group.
     chunk: Option<(usize, ChunkReader)>,
 }
@@ -51,6 +55,7 @@ impl DirectColumn {
         index: usize,
         (rows, gaps): (&Range<u64>, &Arc<[Range<u64>]>),
         charges: &Arc<PageCharges>,
+        latest: Option<Arc<LatestPages>>,
     ) -> Option<Self> {
         let (leaf, stored) = (file.leaf_of(index)?, file.types().fields().get(index)?.data_type().clone());
         let storage = Storage::for_column(&file.leaves().columns()[leaf], &stored)?;
@@ -76,6 +81,7 @@ impl DirectColumn {
             groups,
             gaps,
             charges,
+            latest,
             chunk: None,
         })
     }
@@ -196,7 +202,8 @@ impl DirectColumn {
                     descriptor,
                     is_shared,
                     Arc::clone(&self.charges),
-                )?;
+                )?
+                .sharing(self.latest.clone());
                 let first = self.file.rows_of_group(number).start;
                 let pages =
                     pages.for_rows(&(self.rows.start.saturating_sub(first)..self.rows.end.saturating_sub(first)));

@@ -37,6 +37,8 @@ pub(super) type BlockColumn<'b> = (&'b mut Column, &'b mut Option<Vec<bool>>);
 pub(super) struct FileScan {
     sources: ColumnSources,
     may_defer: bool,
+    /// Whether the columns are decoded from last to first.
+    pub(super) is_reversed: bool,
     origins: Vec<ColumnOrigin>,
     /// The types of the file's columns.
     types: SchemaRef,
@@ -70,6 +72,7 @@ impl FileScan {
         Ok(Self {
             sources: sources.or_else(|error| checked(slice.check.as_ref(), Err(error)))?,
             may_defer,
+            is_reversed: slice.kept.next_is_reversed(),
             origins: slice.origins,
             types,
             check: slice.check,
@@ -145,8 +148,8 @@ impl FileScan {
             let (read, _) = batch.insert((reader.read((rows.end - rows.start) as usize)?, &*columns));
             rows.end = rows.start + read.num_rows() as u64;
         }
-        for source in &mut self.sources.arrays {
-            self.decoded.push(match (source, &batch) {
+        self.decoded = map_slots(plan, self.is_reversed, |slot| {
+            Ok(match (&mut self.sources.arrays[slot], &batch) {
                 (ArraySource::Arrow(stored), Some((batch, columns))) => {
                     let array = batch.columns().get(columns.partition_point(|other| other < stored));
                     Some(array.cloned().ok_or_else(|| invalid(plan.format, "it misses a column"))?)
@@ -157,8 +160,8 @@ impl FileScan {
                     Some(array)
                 }
                 _ => None,
-            });
-        }
+            })
+        })?;
         self.decoded_rows = rows;
         Ok(())
     }
@@ -262,6 +265,20 @@ impl FileScan {
         } else {
             read
         }
+    }
+}
+
+/// Reads each of the plan's columns. In either order, an error is that of the first column that fails.
+pub(super) fn map_slots<T>(
+    plan: &ScanPlan,
+    is_reversed: bool,
+    read: impl FnMut(usize) -> Result<T, TableError>,
+) -> Result<Vec<T>, TableError> {
+    let slots = 0..plan.columns.len();
+    if is_reversed {
+        Vec::from_iter(slots.rev().map(read)).into_iter().rev().collect()
+    } else {
+        slots.map(read).collect()
     }
 }
 

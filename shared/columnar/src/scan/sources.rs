@@ -51,16 +51,20 @@ impl ColumnSources {
     pub(super) fn new(plan: &ScanPlan, slice: &FileSlice, types: &Schema, may_defer: bool) -> Result<Self, TableError> {
         let gaps = gaps(plan, slice);
         let charges = PageCharges::new(Arc::clone(&plan.memory), Arc::clone(&slice.kept), BLOCK_ROWS);
-        let pages = |stored: usize| {
+        let defers_outputs = may_defer && plan.decode.is_deferred();
+        let mut latest = vec![None; plan.columns.len()];
+        for (slot, _) in plan.inputs.iter().filter(|(slot, _)| defers_outputs && plan.columns[*slot].is_output) {
+            latest[*slot] = Some(Arc::default());
+        }
+        let pages = |slot: usize, stored: usize| {
             let file = slice.file.parquet()?;
             if !slice.file.uses_page_decoder
                 || types.field(stored).data_type() != file.types().field(stored).data_type()
             {
                 return None;
             }
-            DirectColumn::new(file, stored, (&slice.rows, &gaps), &charges)
+            DirectColumn::new(file, stored, (&slice.rows, &gaps), &charges, latest[slot].clone())
         };
-        let defers_outputs = may_defer && plan.decode.is_deferred();
         let mut needs_all_rows = Vec::from_iter(plan.columns.iter().map(|column| column.is_output && !defers_outputs));
         let mut inputs = Vec::new();
         for (slot, _) in &plan.inputs {
@@ -71,7 +75,7 @@ impl ColumnSources {
                         && is_read_as_stored(&plan.columns[*slot], types.field(stored).data_type()) =>
                 {
                     // A block of long strings is split by the sizes of its arrays.
-                    pages(stored).take_if(|pages| plan.whole_blocks || pages.has_short_texts())
+                    pages(*slot, stored).take_if(|pages| plan.whole_blocks || pages.has_short_texts())
                 }
                 _ => None,
             };
@@ -83,8 +87,9 @@ impl ColumnSources {
             DirectColumn::read_together(inputs.iter_mut().flatten());
         }
         let mut left = Vec::new();
-        let source = |((column, origin), needs_all_rows): ((&PlannedColumn, &ColumnOrigin), bool)| {
-            let stored = match origin {
+        let source = |(slot, needs_all_rows): (usize, bool)| {
+            let column = &plan.columns[slot];
+            let stored = match &slice.origins[slot] {
                 ColumnOrigin::Constant(value) => return ArraySource::Constant(value.clone()),
                 ColumnOrigin::Stored(_) if !(needs_all_rows || column.is_output) => return ArraySource::Unused,
                 ColumnOrigin::Stored(stored) => *stored,
@@ -96,7 +101,7 @@ impl ColumnSources {
             {
                 return ArraySource::Coded(coded);
             }
-            let pages = if plan.columns.len() <= ARRAY_COLUMNS_MAX { pages(stored) } else { None };
+            let pages = if plan.columns.len() <= ARRAY_COLUMNS_MAX { pages(slot, stored) } else { None };
             match pages.and_then(OutputColumn::new).map(Box::new) {
                 Some(pages) if needs_all_rows => ArraySource::Pages(pages),
                 Some(pages) => ArraySource::Deferred(pages),
@@ -106,7 +111,7 @@ impl ColumnSources {
                 }
             }
         };
-        let arrays = plan.columns.iter().zip(&slice.origins).zip(needs_all_rows).map(source).collect();
+        let arrays = needs_all_rows.into_iter().enumerate().map(source).collect();
         left.sort_unstable();
         let arrow =
             if left.is_empty() { None } else { Some((ArrowRows::new(plan, slice, (types, &left), &gaps)?, left)) };

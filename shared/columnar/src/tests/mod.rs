@@ -3,6 +3,7 @@
 mod datasets;
 mod footers;
 mod pages;
+mod sharing;
 
 use super::{
     Codec, ColumnarFile, ColumnarReader, ColumnarSchema, Decode, KeptPages, RowsRequest, Source, check_columnar,

@@ -1,0 +1,92 @@
+//! Tests that readers of the same pages share their work.
+
+use super::*;
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int64Type;
+use parking_lot::Mutex;
+use quipu_spec::dataset::ByteRanges;
+
+const ROWS: i64 = 100_000;
+/// Shorter reads are those of footers and page headers.
+const PAGE_BYTES_MIN: usize = 20_000;
+
+/// A file that records the offsets of the pages that are read.
+#[derive(Debug)]
+struct RecordingFile(Bytes, Mutex<Vec<u64>>);
+
+impl ByteRanges for RecordingFile {
+    fn bytes(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    fn read(&self, offset: u64, len: usize) -> std::io::Result<Vec<u8>> {
+        self.1.lock().extend((len >= PAGE_BYTES_MIN).then_some(offset));
+        Ok(self.0[offset as usize..][..len].to_vec())
+    }
+}
+
+/// Returns a file in which column `a` has the row numbers, and `b` their negations.
+fn two_columns() -> Bytes {
+    let column = |sign: i64| Arc::new(Int64Array::from_iter_values((0..ROWS).map(|row| sign * row))) as ArrayRef;
+    let properties =
+        WriterProperties::builder().set_compression(Compression::SNAPPY).set_max_row_group_row_count(Some(60_000));
+    written(&RecordBatch::try_from_iter([("a", column(1)), ("b", column(-1))]).unwrap(), properties.build())
+}
+
+/// Reads `a` for a filter, and both columns for one row of every `step` blocks. Returns the offsets of the pages read.
+fn filtered(bytes: &Bytes, step: u64, kept: &Arc<KeptPages>) -> Result<Vec<u64>, TableError> {
+    let source = Arc::new(RecordingFile(bytes.clone(), Mutex::default()));
+    let file = ColumnarFile::open(TableFormat::Parquet, Source::Ranges(source.clone()))?;
+    let memory = RunMemory::new(ByteBudget::new("none", u64::MAX));
+    let (rows, decode) = (0..ROWS as u64, Decode::Selected);
+    let request = RowsRequest { wanted: &[0], decode, kept: None, whole_blocks: true, rows, predicates: &[] };
+    let (mut reader, mut block) = (file.read(&schema(bytes), request, &memory, kept)?, Block::default());
+    while reader.next_block(&mut block)?.is_some() {
+        assert_eq!(leading_cells(&block, 0, 1), [Some(block.first_row.to_string())]);
+        if block.first_row % (step * BLOCK_ROWS) == 0 {
+            let batch = reader.read_selected(Some(&[7]))?.unwrap().remove(0);
+            let row = block.first_row as i64 + 7;
+            assert_eq!([0, 1].map(|column| batch.column(column).as_primitive::<Int64Type>().value(0)), [row, -row]);
+        }
+    }
+    drop(reader);
+    assert_eq!(memory.budget().used(), 0);
+    Ok(source.1.lock().clone())
+}
+
+#[test]
+fn pages_of_a_filtered_output_column_are_read_once() {
+    let mut pages = filtered(&two_columns(), 1, &Arc::default()).unwrap();
+    pages.sort_unstable();
+    assert!(pages.len() >= 14 && pages.is_sorted_by(|one, next| one < next), "{pages:?}");
+}
+
+#[test]
+fn output_that_lags_a_page_behind_its_filter_has_the_right_rows() {
+    let (bytes, kept) = (two_columns(), Arc::default());
+    for step in [4, 7, 9, 14] {
+        assert!(!filtered(&bytes, step, &kept).unwrap().is_empty());
+    }
+}
+
+#[test]
+fn successive_scans_read_in_opposite_orders_and_fail_alike() {
+    let (mut bytes, kept) = (two_columns().to_vec(), Arc::<KeptPages>::default());
+    let schema = schema(&bytes.clone().into());
+    let first_block = |bytes: &[u8]| {
+        let source = Arc::new(RecordingFile(Bytes::copy_from_slice(bytes), Mutex::default()));
+        let file = ColumnarFile::open(TableFormat::Parquet, Source::Ranges(source.clone()))?;
+        let (rows, decode) = (0..ROWS as u64, Decode::All);
+        let request = RowsRequest { wanted: &[], decode, kept: None, whole_blocks: true, rows, predicates: &[] };
+        let mut reader = file.read(&schema, request, &RunMemory::new(ByteBudget::new("none", u64::MAX)), &kept)?;
+        Ok::<_, TableError>((reader.next_block(&mut Block::default())?, source.1.lock().clone()))
+    };
+    let [(rows, forward), (same_rows, backward)] = [(); 2].map(|()| first_block(&bytes).unwrap());
+    assert_eq!(rows, same_rows);
+    assert!(forward[0] < backward[0], "{forward:?}, {backward:?}");
+    forward.iter().for_each(|page| bytes[*page as usize..][..100].fill(0xff));
+    for _ in 0..2 {
+        let error = first_block(&bytes).unwrap_err().to_string();
+        assert!(error.contains("column \"a\""), "{error}");
+    }
+}
