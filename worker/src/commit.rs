@@ -1,12 +1,12 @@
 //! The commit and abort stages: add the files of a job to their dataset, or remove them.
 
 use crate::sink::position_of;
-use crate::task::{AttemptFailure, OpenJob, output_without_rows};
+use crate::task::{AttemptFailure, OpenJob, ShardTask, output_without_rows};
 use bytes::Bytes;
 use quipu_calc::estimates::estimates_of_files;
 use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_dataset::{DatasetError, SharedStorage, WorkerRun};
-use quipu_node::objects::ObjectError;
+use quipu_node::objects::{ObjectError, concurrently, is_url};
 use quipu_spec::dataset::ShardFiles;
 use quipu_spec::error::Code;
 use std::io::ErrorKind;
@@ -16,11 +16,26 @@ fn run_of(job: &OpenJob, storage: &SharedStorage) -> Result<WorkerRun, AttemptFa
     Ok(WorkerRun::new(&job.spec, &sink.dataset, storage, &job.limits)?)
 }
 
-/// Checks that a job's commit will be allowed, so that the job fails before it writes any files.
-pub(crate) fn check(job: &OpenJob, first_row: u64, storage: &SharedStorage) -> Result<(), AttemptFailure> {
-    if !job.spec.worker_commits() {
-        return Ok(());
+/// Returns the rows of `compute` if the job's commit will be allowed, so that the job fails before it writes any files.
+/// An object store is asked while the rows are computed.
+pub(crate) fn checked(
+    task: &ShardTask,
+    storage: &SharedStorage,
+    compute: impl FnOnce() -> Result<ProgramOutput, AttemptFailure>,
+) -> Result<ProgramOutput, AttemptFailure> {
+    let ShardTask { job, first_row, .. } = task;
+    if !job.spec.worker_commits() || job.sink_checked.try_lock().is_some_and(|has_passed| *has_passed) {
+        return compute();
     }
+    if job.sink.get().is_some_and(|sink| is_url(&sink.dataset.folder)) {
+        let (rows, allowed) = concurrently(compute, || check(job, *first_row, storage));
+        return allowed.and(rows);
+    }
+    check(job, *first_row, storage)?;
+    compute()
+}
+
+fn check(job: &OpenJob, first_row: u64, storage: &SharedStorage) -> Result<(), AttemptFailure> {
     // Hold the lock during the check, so that other executors wait for its result instead of sending the same requests.
     let mut has_passed = job.sink_checked.lock();
     if !*has_passed {

@@ -168,8 +168,7 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
     let run_as = |rows: Range<u64>, other: Option<&JobProgram>| -> Result<ProgramOutput, AttemptFailure> {
         Ok(run(task, other, rows.clone(), input, &windows::lookups(reader, &rows, input)?, args)?)
     };
-    let run = |rows: Range<u64>| run_as(rows, None);
-    commit::check(&task.job, task.first_row, storage)?;
+    let run = |rows: Range<u64>| commit::checked(task, storage, || run_as(rows, None));
     if let Some(Stage::Window(level, _)) = stage {
         return windows::keep_arguments(reader, level, run(rows)?);
     }
