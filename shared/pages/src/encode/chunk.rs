@@ -130,7 +130,7 @@ impl ChunkWriter {
             body.extend(std::mem::take(&mut self.values.plain));
             Encoding::PLAIN
         } else {
-            let width = u32::from(self.values.entries).next_power_of_two().ilog2();
+            let width = self.values.entries.len().next_power_of_two().ilog2();
             body.push(width as u8);
             write_hybrid(&self.values.indexes, width as usize, &mut body);
             Encoding::RLE_DICTIONARY
@@ -152,8 +152,7 @@ impl ChunkWriter {
     fn end_dictionary(&mut self) -> Result<()> {
         let EncodedValues { dictionary, entries, .. } = std::mem::take(&mut self.values);
         self.values.is_plain = true;
-        self.encoder.drop_dictionary();
-        let (buf, num_values) = (compressed(&dictionary)?, entries.into());
+        let (buf, num_values) = (compressed(&dictionary)?, entries.len() as u32);
         let page = Page::DictionaryPage { buf, num_values, encoding: Encoding::PLAIN, is_sorted: false };
         self.pages.insert(0, CompressedPage::new(page, dictionary.len()));
         Ok(())
@@ -165,11 +164,12 @@ impl ChunkWriter {
 
     /// Returns the approximate size of the writer's buffers.
     pub fn memory_bytes(&self) -> usize {
-        let EncodedValues { dictionary, indexes, plain, .. } = &self.values;
+        let EncodedValues { dictionary, entries, indexes, plain, .. } = &self.values;
         self.pages_bytes()
             + self.encoder.memory_bytes()
             + (self.levels.capacity() + indexes.capacity()) * size_of::<u16>()
             + dictionary.capacity()
+            + entries.allocation_size()
             + plain.len()
     }
 

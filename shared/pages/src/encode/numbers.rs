@@ -1,13 +1,15 @@
 //! Encodes ints, floats, times and decimals.
 
-use super::values::{EncodedValues, ValueEncoder};
+use super::values::{EncodedValues, ValueEncoder, add_entry};
 use arrow_array::Array;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Decimal128Type;
 use bytemuck::Pod;
+use foldhash::fast::RandomState;
+use hashbrown::HashTable;
 use parquet::file::metadata::ColumnChunkMetaDataBuilder;
 use parquet::file::statistics::{Statistics, ValueStatistics};
-use std::hash::Hash;
+use std::hash::{BuildHasher, Hash};
 use std::ops::Range;
 
 /// A physical type of Parquet with a fixed width.
@@ -24,7 +26,7 @@ pub(super) trait StoredNumber: Pod + Send {
     /// Converts the units of a decimal whose precision fits this type.
     fn from_units(units: i128) -> Self;
 
-    /// Returns the value in the byte order of Parquet.
+    /// Converts the value to the byte order of Parquet, or back.
     fn stored(self) -> Self;
 
     fn statistics(bounds: Option<[Self::Key; 2]>, nulls: u64, nans: u64) -> Statistics;
@@ -94,7 +96,7 @@ impl StoredNumber for f64 {
 }
 
 pub(super) struct NumberEncoder<T: StoredNumber> {
-    indexes: foldhash::HashMap<T::Key, u16>,
+    hasher: RandomState,
     /// The least and the greatest value other than NaN.
     bounds: Option<[T::Key; 2]>,
     /// The bounds of the NaNs, which are written if the chunk has no other value.
@@ -109,7 +111,7 @@ fn widen<K: Copy + Ord>(bounds: &mut Option<[K; 2]>, mut keys: impl Iterator<Ite
 
 impl<T: StoredNumber> NumberEncoder<T> {
     pub(super) fn boxed() -> Box<dyn ValueEncoder> {
-        Box::new(Self { indexes: foldhash::HashMap::default(), bounds: None, nan_bounds: None, nans: 0 })
+        Box::new(Self { hasher: RandomState::default(), bounds: None, nan_bounds: None, nans: 0 })
     }
 
     fn push_values(&mut self, values: &[T], out: &mut EncodedValues) {
@@ -118,35 +120,38 @@ impl<T: StoredNumber> NumberEncoder<T> {
             self.nans += count as u64;
             widen(&mut self.nan_bounds, nans.map(|nan| nan.key()));
         }
-        if out.is_plain {
-            return self.write_plain(values, &mut out.plain);
+        let EncodedValues { dictionary, entries, is_plain, indexes, plain } = out;
+        if *is_plain {
+            self.widen_bounds(values);
+            let start = plain.len();
+            plain.resize(start + size_of_val(values), 0);
+            for (bytes, value) in plain[start..].chunks_exact_mut(size_of::<T>()).zip(values) {
+                bytes.copy_from_slice(bytemuck::bytes_of(&value.stored()));
+            }
+            return;
         }
-        let mut new = Vec::new();
-        out.indexes.extend(
-            values
-                .iter()
-                .map(|value| self.indexes.get(&value.key()).copied().unwrap_or_else(|| self.insert(*value, &mut new))),
-        );
-        out.entries += new.len() as u16;
-        self.write_plain(&new, &mut out.dictionary);
+        indexes.extend(values.iter().map(|value| {
+            let key = value.key();
+            let known = entries.find(self.hasher.hash_one(key), |index| Self::key_at(dictionary, *index) == key);
+            known.copied().unwrap_or_else(|| self.insert(*value, entries, dictionary))
+        }));
     }
 
-    #[cold]
-    fn insert(&mut self, value: T, new: &mut Vec<T>) -> u16 {
-        let index = self.indexes.len() as u16;
-        self.indexes.insert(value.key(), index);
-        new.push(value);
-        index
+    fn key_at(dictionary: &[u8], index: u16) -> T::Key {
+        let start = usize::from(index) * size_of::<T>();
+        bytemuck::pod_read_unaligned::<T>(&dictionary[start..start + size_of::<T>()]).stored().key()
     }
 
-    /// Every distinct value passes through here, so repeated entries of the dictionary cost no comparisons.
-    fn write_plain(&mut self, values: &[T], out: &mut Vec<u8>) {
+    #[inline(never)]
+    fn insert(&mut self, value: T, entries: &mut HashTable<u16>, dictionary: &mut Vec<u8>) -> u16 {
+        self.widen_bounds(&[value]);
+        dictionary.extend_from_slice(bytemuck::bytes_of(&value.stored()));
+        add_entry(entries, |index| self.hasher.hash_one(Self::key_at(dictionary, *index)))
+    }
+
+    #[inline(always)]
+    fn widen_bounds(&mut self, values: &[T]) {
         widen(&mut self.bounds, values.iter().filter(|value| !value.is_nan()).map(|value| value.key()));
-        let start = out.len();
-        out.resize(start + size_of_val(values), 0);
-        for (bytes, value) in out[start..].chunks_exact_mut(size_of::<T>()).zip(values) {
-            bytes.copy_from_slice(bytemuck::bytes_of(&value.stored()));
-        }
     }
 }
 
@@ -177,14 +182,6 @@ impl<T: StoredNumber> ValueEncoder for NumberEncoder<T> {
             }
             None => self.push_values(values, out),
         }
-    }
-
-    fn drop_dictionary(&mut self) {
-        self.indexes = foldhash::HashMap::default();
-    }
-
-    fn memory_bytes(&self) -> usize {
-        self.indexes.capacity() * size_of::<(T::Key, u16)>()
     }
 
     fn add_statistics(&self, chunk: ColumnChunkMetaDataBuilder, nulls: u64) -> ColumnChunkMetaDataBuilder {

@@ -1,11 +1,10 @@
 //! Encodes strings. Most are hashed and compared by a prefix of fixed size, which needs no branch on their length.
 
-use super::values::{EncodedValues, ValueEncoder};
+use super::values::{EncodedValues, ValueEncoder, add_entry};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, GenericStringArray, OffsetSizeTrait};
 use arrow_schema::DataType;
 use foldhash::fast::RandomState;
-use hashbrown::HashTable;
 use parquet::file::metadata::ColumnChunkMetaDataBuilder;
 use parquet::file::statistics::{Statistics, ValueStatistics};
 use std::hash::BuildHasher;
@@ -103,7 +102,6 @@ struct TextEntry {
 #[derive(Default)]
 pub(super) struct TextEncoder {
     hasher: RandomState,
-    indexes: HashTable<u16>,
     entries: Vec<TextEntry>,
     /// The least and the greatest string.
     bounds: Option<[(Prefix, Vec<u8>); 2]>,
@@ -117,28 +115,26 @@ fn hash(hasher: &RandomState, [first, second, third]: Prefix, text: &[u8]) -> u6
 
 impl TextEncoder {
     #[inline(always)]
-    fn index_of(&mut self, prefix: Prefix, text: &[u8], dictionary: &mut Vec<u8>) -> u16 {
+    fn index_of(&mut self, prefix: Prefix, text: &[u8], out: &mut EncodedValues) -> u16 {
         let is_equal = |index: &u16| {
             let entry = &self.entries[usize::from(*index)];
             (0..prefix.len()).all(|at| entry.prefix[at] == prefix[at])
                 && entry.bytes.len() == text.len()
-                && (text.len() <= PREFIX_BYTES || dictionary[entry.bytes.clone()] == *text)
+                && (text.len() <= PREFIX_BYTES || out.dictionary[entry.bytes.clone()] == *text)
         };
-        let known = self.indexes.find(hash(&self.hasher, prefix, text), is_equal).copied();
-        known.unwrap_or_else(|| self.insert(prefix, text, dictionary))
+        let known = out.entries.find(hash(&self.hasher, prefix, text), is_equal).copied();
+        known.unwrap_or_else(|| self.insert(prefix, text, out))
     }
 
-    #[cold]
-    fn insert(&mut self, prefix: Prefix, text: &[u8], dictionary: &mut Vec<u8>) -> u16 {
-        let index = self.entries.len() as u16;
+    #[inline(never)]
+    fn insert(&mut self, prefix: Prefix, text: &[u8], out: &mut EncodedValues) -> u16 {
+        let dictionary = &mut out.dictionary;
         self.write_plain(prefix, text, dictionary);
         self.entries.push(TextEntry { prefix, bytes: dictionary.len() - text.len()..dictionary.len() });
-        let hash_of = |index: &u16| {
+        add_entry(&mut out.entries, |index| {
             let entry = &self.entries[usize::from(*index)];
             hash(&self.hasher, entry.prefix, &dictionary[entry.bytes.clone()])
-        };
-        self.indexes.insert_unique(hash_of(&index), index, hash_of);
-        index
+        })
     }
 
     /// Every distinct string passes through here, so repeated entries of the dictionary cost no comparisons.
@@ -175,6 +171,7 @@ impl ValueEncoder for TextEncoder {
 
     fn push(&mut self, array: &dyn Array, rows: Range<usize>, out: &mut EncodedValues) {
         if out.is_plain {
+            self.entries = Vec::new();
             return for_each_text(array, rows, |text| {
                 self.text_bytes += text.len;
                 self.write_plain(text.prefix(), text.bytes(), &mut out.plain);
@@ -182,18 +179,14 @@ impl ValueEncoder for TextEncoder {
         }
         for_each_text(array, rows, |text| {
             self.text_bytes += text.len;
-            out.indexes.push(self.index_of(text.prefix(), text.bytes(), &mut out.dictionary));
+            let index = self.index_of(text.prefix(), text.bytes(), out);
+            out.indexes.push(index);
         });
-        out.entries = self.entries.len() as u16;
-    }
-
-    fn drop_dictionary(&mut self) {
-        (self.indexes, self.entries) = Default::default();
     }
 
     fn memory_bytes(&self) -> usize {
         let bounds: usize = self.bounds.iter().flatten().map(|(_, text)| text.capacity()).sum();
-        self.indexes.allocation_size() + self.entries.capacity() * size_of::<TextEntry>() + bounds
+        self.entries.capacity() * size_of::<TextEntry>() + bounds
     }
 
     fn add_statistics(&self, chunk: ColumnChunkMetaDataBuilder, nulls: u64) -> ColumnChunkMetaDataBuilder {
