@@ -53,6 +53,8 @@ const ALLOWED_IN: &[(&str, &str)] = &[
     ("shared/calc/src/lower.rs", "DatasetSink { folder:"),
     ("shared/dataset/src/write/direct.rs", "folder: dir"),
     ("shared/net/src/wire/tests.rs", r#"folder: "f""#),
+    // The test of a released alias.
+    ("shared/node/src/shared_output.rs", "SharedDirs::folder_of"),
     // A serialised variant, a metric label and a tracing field.
     ("shared/net/src/link/join.rs", r#"rename = "Trouble""#),
     ("master/replication/src/metrics.rs", r#""troubled""#),

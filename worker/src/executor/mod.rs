@@ -67,7 +67,7 @@ impl Executor {
             });
             match spawned {
                 Ok(((executor, ended), runtime)) => {
-                    // The supervisor stops the executor even if the caller is gone, and is told how it ended.
+                    // The supervisor stops the executor even if the caller is gone, and learns how it ended.
                     let _ = sender.send(Ok(executor));
                     let _ = runtime.block_on(ended);
                 }

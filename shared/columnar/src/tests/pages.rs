@@ -26,8 +26,8 @@ fn accepted_pages_equal_those_of_the_parquet_crate() {
         for (leaf, chunk) in group.columns().iter().enumerate() {
             let is_nested = chunk.column_descr().max_rep_level() > 0;
             let starts = chunk.dictionary_page_offset().into_iter().chain([chunk.data_page_offset()]);
-            let bits = starts.flat_map(|start| 8 * start as usize..8 * (start as usize + 24));
-            let bits = bits.filter(|_| chunk.compression() == Compression::UNCOMPRESSED);
+            let len = if chunk.compression() == Compression::UNCOMPRESSED { 24 } else { 0 };
+            let bits = starts.flat_map(|start| 8 * start as usize..8 * (start as usize + len));
             for flipped in bits.map(Some).chain([None]) {
                 let mut bytes = intact.to_vec();
                 flipped.into_iter().for_each(|bit| bytes[bit / 8] ^= 1 << (bit % 8));
