@@ -186,7 +186,12 @@ impl WindowPass {
     /// Returns the expected size in bytes of the window values for one row.
     pub fn row_bytes(&self) -> u64 {
         let fields = self.scans.iter().flat_map(|scan| scan.types.fields());
-        fields.map(|field| field.data_type().primitive_width().unwrap_or(TEXT_BYTES_GUESS) as u64).sum()
+        let bytes = |ty: &DataType| match ty {
+            // A shard is charged as much for a boolean as for an int.
+            DataType::Boolean => size_of::<i64>(),
+            _ => ty.primitive_width().unwrap_or(TEXT_BYTES_GUESS),
+        };
+        fields.map(|field| bytes(field.data_type()) as u64).sum()
     }
 
     /// Returns the total number of partitions of all scans. A partition is the unit of work of the scan stage.
