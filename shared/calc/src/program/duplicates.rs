@@ -13,6 +13,7 @@ use crate::error::StepError;
 use arrow_array::Array;
 use arrow_schema::DataType;
 use quipu_kernel::budget::Charge;
+use quipu_kernel::columns::offsets_of;
 use quipu_kernel::memory::RunMemory;
 use quipu_reduce::{KeyColumn, KeyNumbers};
 use quipu_spec::BLOCK_ROWS;
@@ -58,9 +59,8 @@ pub(super) struct DuplicateSearch<'a> {
     cells: &'a [OutputCell],
     output: &'a OutputColumns,
     keys: KeyNumbers,
-    /// For each key, the lowest [rank](ranks) of its rows so far.
+    /// For each key, the lowest [rank](ranks) of its rows so far. In input order, all rows have the rank 0.
     lowest: Vec<f64>,
-    blocks_seen: u64,
     rows_seen: usize,
     rows_kept: usize,
     charge: Charge,
@@ -75,7 +75,6 @@ impl<'a> DuplicateSearch<'a> {
             output: job.output.as_ref()?,
             keys: KeyNumbers::default(),
             lowest: Vec::new(),
-            blocks_seen: 0,
             rows_seen: 0,
             rows_kept: 0,
             charge: memory.charge(0).ok()?,
@@ -99,15 +98,21 @@ impl<'a> DuplicateSearch<'a> {
         let Some((columns, ranks)) = columns.zip(self.ranks(block, values)) else { return Ok(None) };
         let keys = Vec::from_iter(columns.iter().map(|(column, nulls)| KeyColumn { column, nulls: nulls.as_deref() }));
         let numbers = self.keys.numbers(&keys, self.output.states(values));
+        let has_new_keys = self.keys.count() > self.lowest.len();
         self.lowest.resize(self.keys.count(), f64::INFINITY);
-        for (number, rank) in numbers.iter().zip(&ranks) {
-            if let Some(lowest) = self.lowest.get_mut(*number as usize) {
-                *lowest = lowest.min(*rank);
+        let (lowest, mut kept) = (&mut self.lowest[..], Vec::new());
+        if self.columns.order.is_some() {
+            for (number, rank) in numbers.iter().zip(&ranks) {
+                if let Some(lowest) = lowest.get_mut(*number as usize) {
+                    *lowest = if rank < lowest { *rank } else { *lowest };
+                }
             }
+            let is_lowest = |(number, rank): (&u32, &f64)| lowest.get(*number as usize) == Some(rank);
+            offsets_of(&Vec::from_iter(numbers.iter().zip(&ranks).map(is_lowest)), &mut kept);
+        } else if has_new_keys {
+            let is_new = |key: &u32| lowest.get_mut(*key as usize).is_some_and(|rank| std::mem::take(rank) > 0.0);
+            offsets_of(&Vec::from_iter(numbers.iter().map(is_new)), &mut kept);
         }
-        let is_lowest = |row: &u32| self.lowest.get(numbers[*row as usize] as usize) == Some(&ranks[*row as usize]);
-        let kept = Vec::from_iter((0..block.len as u32).filter(is_lowest));
-        self.blocks_seen += 1;
         self.rows_seen += numbers.iter().filter(|number| **number != u32::MAX).count();
         self.rows_kept += kept.len();
         self.memory.resize(&mut self.charge, (self.keys.memory_bytes() + size_of_val(&*self.lowest)) as u64)?;
@@ -115,10 +120,8 @@ impl<'a> DuplicateSearch<'a> {
     }
 
     fn ranks(&self, block: &Block, values: &[Values]) -> Option<Vec<f64>> {
-        Some(match self.columns.order {
-            Some((column, descending)) => ranks(&self.output.column(column, block, values).ok()?, descending),
-            None => (0..block.len as u32).map(|row| (self.blocks_seen * BLOCK_ROWS) as f64 + f64::from(row)).collect(),
-        })
+        let Some((column, descending)) = self.columns.order else { return Some(Vec::new()) };
+        Some(ranks(&self.output.column(column, block, values).ok()?, descending))
     }
 
     /// Returns the output column `index`, in the type of the output, with its null flags.
@@ -131,7 +134,7 @@ impl<'a> DuplicateSearch<'a> {
         let (column, nulls) = if let OutputCell::Computed(formula) = self.cells[index] {
             let Values { column, states, .. } = &values[formula];
             let nulls = Vec::from_iter(states.iter().map(|state| *state != RowState::Valid));
-            (column, Some(nulls).filter(|nulls| nulls.contains(&true)))
+            (column, Some(nulls).filter(|nulls| nulls.iter().fold(false, |any, null| any | null)))
         } else {
             let input = self.output.input_of(index)?;
             (block.columns.get(input)?, block.nulls.get(input).cloned().flatten())

@@ -218,8 +218,17 @@ impl<'a> FormulaRun<'a> {
 
     /// Returns the selected rows of the last block, if the job has `unique`.
     pub(super) fn unique_rows(&self) -> Option<Vec<u32>> {
-        let selected = self.set.unique.and(self.selected.as_ref())?;
-        Some((0..).zip(selected).filter_map(|(row, is_selected)| is_selected.then_some(row)).collect())
+        let mut rows = Vec::new();
+        quipu_kernel::columns::offsets_of(self.set.unique.and(self.selected.as_ref())?, &mut rows);
+        Some(rows)
+    }
+
+    /// Returns whether evaluating `block`, which had `len` rows before any filter, would only drop duplicates.
+    pub(super) fn has_only_duplicates(&self, block: &Block, len: u64, is_tested: bool) -> bool {
+        let is_first = self.set.unique.and_then(|(index, _)| self.set.formulas[index].supplied.as_ref());
+        block.bad_rows.is_empty()
+            && (is_tested || self.set.condition.is_none())
+            && is_first.is_some_and(|flag| self.supplies.is_never_true(flag, block.first_row..block.first_row + len))
     }
 
     /// Evaluates the formulas of a stage together. Returns false if they have to be evaluated one by one.

@@ -496,9 +496,7 @@ impl<'a> Shard<'a> {
             // by block number, so they need every block. Never skip the first block, because reducing it loads the
             // groups of an earlier pass.
             if self.rows > 0 && filter.is_some() && rows.is_pruned() && (is_grouped || rows.select(Some(&[]))?) {
-                self.task.control.check()?;
-                self.rows += counted;
-                self.task.control.add_rows(counted);
+                self.skip(counted)?;
                 continue;
             }
             let mut unreadable = match on_error {
@@ -518,6 +516,11 @@ impl<'a> Shard<'a> {
                 own.offsets = filter.offsets();
             }
             (0..block.columns.len()).try_for_each(|column| rows.load(column, own.offsets, &mut block))?;
+            let may_skip = self.rows > 0 && on_error == OnError::Fail && self.reducers.is_none();
+            if may_skip && self.formulas.has_only_duplicates(&block, len, own.is_tested) && rows.select(Some(&[]))? {
+                self.skip(counted)?;
+                continue;
+            }
             self.fill.apply(&mut block);
             self.formulas.evaluate(&mut block, own, on_error, &mut values)?;
             self.formulas.add_earlier_errors(unreadable);
@@ -588,6 +591,14 @@ impl<'a> Shard<'a> {
         let empty = ShardText::new(self.task.memory, 0)?;
         let (bytes, charge) = std::mem::replace(&mut self.out, empty).into_bytes();
         Ok(self.output(bytes.into(), Some(charge), rows_left))
+    }
+
+    /// Counts `rows` that need no evaluation.
+    fn skip(&mut self, rows: u64) -> Result<(), StepError> {
+        self.task.control.check()?;
+        self.rows += rows;
+        self.task.control.add_rows(rows);
+        Ok(())
     }
 
     /// Returns the rows of a block that are not known to be duplicates, so that only those are decoded and rendered.

@@ -27,6 +27,7 @@ use quipu_spec::lookup::{JobLookup, LookupJoin, OnMissing};
 use quipu_table::is_identifier;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 /// A named value that no formula computes.
@@ -345,6 +346,16 @@ impl SupplyRun {
         })
     }
 
+    /// Returns whether `supplied` is a window value that neither fails nor is true in any of the input `rows`.
+    pub(super) fn is_never_true(&self, supplied: &Supplied, rows: Range<u64>) -> bool {
+        let Some((lookup, call)) = supplied.cell() else { return false };
+        let ShardLookup::Window { values, .. } = &self.lookups[lookup] else { return false };
+        let Column::Boolean(flags) = &values.calls[call].column else { return false };
+        let index = |row: u64| values.positions.len().min(row.saturating_sub(values.first_row) as usize);
+        let positions = &values.positions[index(rows.start)..index(rows.end)];
+        self.failures[lookup].is_empty() && !positions.iter().any(|position| flags[*position as usize])
+    }
+
     /// Fills the valid rows of `out` with the supplied values. `read` has the columns of [`Supplied::reads`]. If
     /// `offsets` is set, `read` holds only the rows at those positions of the source block.
     pub(super) fn fill(
@@ -392,10 +403,9 @@ impl SupplyRun {
             }
             Supplier::RowNumber(start) => {
                 // Unreadable rows also get a row number.
-                out.states
-                    .iter_mut()
-                    .filter(|state| **state == RowState::Null)
-                    .for_each(|state| *state = RowState::Valid);
+                for state in &mut out.states {
+                    *state = std::hint::select_unpredictable(*state == RowState::Null, RowState::Valid, *state);
+                }
                 let first = read.first_row as i64 + start;
                 out.column = Column::Int(match offsets {
                     Some(offsets) => offsets.iter().map(|offset| first + i64::from(*offset)).collect(),

@@ -186,12 +186,14 @@ impl WindowPass {
     /// Returns the expected size in bytes of the window values for one row.
     pub fn row_bytes(&self) -> u64 {
         let fields = self.scans.iter().flat_map(|scan| scan.types.fields());
-        let bytes = |ty: &DataType| match ty {
-            // A shard is charged as much for a boolean as for an int.
-            DataType::Boolean => size_of::<i64>(),
-            _ => ty.primitive_width().unwrap_or(TEXT_BYTES_GUESS),
-        };
-        fields.map(|field| bytes(field.data_type()) as u64).sum()
+        // A shard is charged as much for a boolean as for an int.
+        let width = |ty: &DataType| ty.primitive_width().or((*ty == DataType::Boolean).then_some(size_of::<i64>()));
+        fields.map(|field| width(field.data_type()).unwrap_or(TEXT_BYTES_GUESS) as u64).sum()
+    }
+
+    /// Returns whether the pass computes only `unique`, and known duplicates may be omitted from its arguments.
+    pub fn drops_duplicates(&self) -> bool {
+        self.arguments.unique_columns.is_some()
     }
 
     /// Returns the total number of partitions of all scans. A partition is the unit of work of the scan stage.
