@@ -1,7 +1,9 @@
 //! Arguments and values that stay in memory as columns, because the process that computes them also reads them.
 
+use super::coded::CodedKeys;
+use super::groups::ScanGroups;
 use super::numbered::NumberedRows;
-use super::{WindowError, argument_rows, partition_members};
+use super::{WindowError, argument_batches, partition_members};
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::ArrowError;
 use parking_lot::Mutex;
@@ -12,9 +14,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// Arguments of a scan, with the group of each row if it is known. In that case, the key columns may have no values.
+pub(super) type ScanBatch = (RecordBatch, Option<Vec<u32>>);
+
 /// The arguments of one shard.
 pub struct HeldArguments {
+    /// The arguments, without the columns that only serve as encoded keys.
     rows: NumberedRows,
+    /// The encoded keys of scans, by the number of their first partition.
+    coded: BTreeMap<u64, CodedKeys>,
     /// The rows of each partition, by partition number. A scan's rows are divided when it first needs a partition.
     members: Mutex<BTreeMap<u64, UInt32Array>>,
     _charge: Charge,
@@ -31,9 +39,23 @@ impl HeldArguments {
         budget: &Arc<ByteBudget>,
     ) -> Result<Option<Self>, WindowError> {
         let Ok(mut charge) = budget.charge(output.bytes.len() as u64) else { return Ok(None) };
-        let Some(rows) = argument_rows(pass, output)? else { return Ok(None) };
-        let bytes = rows.memory_bytes() + pass.scans.len() * rows.len() * size_of::<u32>();
-        Ok(charge.resize(bytes as u64).ok().map(|()| Self { rows, members: Mutex::default(), _charge: charge }))
+        let (mut batches, mut coded) = (argument_batches(pass, output)?, BTreeMap::new());
+        // For `unique` in input order, the shard has already dropped the rows whose keys repeat.
+        for scan in pass.scans.iter().filter(|scan| !(pass.drops_duplicates() && scan.order.is_empty())) {
+            match CodedKeys::new(scan, &batches)? {
+                Some(keys) if pass.drops_duplicates() => batches = vec![keys.first_rows(scan, &batches)?],
+                keys => coded.extend(keys.map(|keys| (scan.partitions.start, keys))),
+            }
+        }
+        let reads = |scan: &WindowScan, column: usize| {
+            let is_coded = |index| scan.keys.contains(&index) && coded.contains_key(&scan.partitions.start);
+            scan.columns.iter().enumerate().any(|(index, own)| *own == column && !is_coded(index))
+        };
+        let is_read = |column| pass.scans.iter().any(|scan| reads(scan, column));
+        let Some(rows) = NumberedRows::with_columns(&batches, &is_read)? else { return Ok(None) };
+        let key_bytes: usize = coded.values().map(CodedKeys::memory_bytes).sum();
+        let bytes = rows.memory_bytes() + key_bytes + pass.scans.len() * rows.len() * size_of::<u32>();
+        Ok(charge.resize(bytes as u64).ok().map(|()| Self { rows, coded, members: Mutex::default(), _charge: charge }))
     }
 
     /// Divides the rows among the partitions of `scan`, unless another thread is busy with them. Threads that call this
@@ -47,20 +69,30 @@ impl HeldArguments {
 
     fn divide(&self, scan: &WindowScan, members: &mut BTreeMap<u64, UInt32Array>) -> Result<(), ArrowError> {
         if !scan.keys.is_empty() && !members.contains_key(&scan.partitions.start) {
-            members.extend(partition_members(scan, &self.rows.batch(&scan.columns, None)?)?);
+            members.extend(match self.coded.get(&scan.partitions.start) {
+                Some(keys) => keys.members(scan),
+                None => partition_members(scan, &self.rows.batch(&scan.columns, None)?)?,
+            });
         }
         Ok(())
     }
 
-    /// Returns the arguments of `scan` for one partition, or for all of them.
-    pub(super) fn batch(&self, scan: &WindowScan, partition: Option<u64>) -> Result<RecordBatch, ArrowError> {
+    /// Returns the arguments of `scan` for one partition, or for all of them. Encoded keys are numbered in `groups`.
+    pub(super) fn batch(
+        &self,
+        scan: &WindowScan,
+        partition: Option<u64>,
+        groups: &mut ScanGroups,
+    ) -> Result<ScanBatch, ArrowError> {
         let mut rows = None;
         if let Some(partition) = partition {
             let mut members = self.members.lock();
             self.divide(scan, &mut members)?;
             rows = members.get(&partition).cloned();
         }
-        self.rows.batch(&scan.columns, rows.as_ref())
+        let batch = self.rows.batch(&scan.columns, rows.as_ref())?;
+        let keys = self.coded.get(&scan.partitions.start);
+        Ok((batch, keys.map(|keys| keys.numbers(scan, partition.zip(rows), groups)).transpose()?))
     }
 }
 

@@ -8,6 +8,7 @@
 //! runs all stages, it passes [`HeldArguments`] and [`HeldValues`] instead of chunks, for as long as they fit in memory.
 
 mod aggregate;
+mod coded;
 mod groups;
 mod held;
 mod kernels;
@@ -145,15 +146,15 @@ fn partition_members(scan: &WindowScan, batch: &RecordBatch) -> Result<Vec<(u64,
     Ok(scan.partitions.clone().zip(members.into_iter().map(UInt32Array::from)).collect())
 }
 
-/// Returns the readable rows in one shard's output of [`WindowPass::arguments`], if there are any.
-fn argument_rows(pass: &WindowPass, output: &ProgramOutput) -> Result<Option<NumberedRows>, ArrowError> {
+/// Returns the readable rows in one shard's output of [`WindowPass::arguments`].
+fn argument_batches(pass: &WindowPass, output: &ProgramOutput) -> Result<Vec<RecordBatch>, ArrowError> {
     let (_, mut batches) = decode_messages(&[Bytes::copy_from_slice(pass.arguments.header()), output.bytes.clone()])?;
     for batch in &mut batches {
         if let Some(is_readable) = batch.column(0).nulls() {
             *batch = filter_record_batch(batch, &BooleanArray::from(is_readable.inner().clone()))?;
         }
     }
-    NumberedRows::new(&batches)
+    Ok(batches)
 }
 
 /// Splits one shard's output of [`WindowPass::arguments`] into one chunk per partition, keyed by the partition number.
@@ -161,7 +162,7 @@ fn argument_rows(pass: &WindowPass, output: &ProgramOutput) -> Result<Option<Num
 /// # Errors
 /// If `output` was not produced by the argument program of `pass`.
 pub fn partition(pass: &WindowPass, output: &ProgramOutput) -> Result<KeyedChunks, WindowError> {
-    let Some(all) = argument_rows(pass, output)? else { return failure_chunks(output) };
+    let Some(all) = NumberedRows::new(&argument_batches(pass, output)?)? else { return failure_chunks(output) };
     let mut chunks = Vec::new();
     for scan in &pass.scans {
         let batch = all.batch(&scan.columns, None)?;

@@ -4,9 +4,9 @@ use super::aggregate::values_of;
 use crate::sort::{bytes_of, estimated_bytes};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use arrow_array::{ArrayRef, Int64Array, RecordBatch, UInt32Array, new_null_array};
+use arrow_array::{ArrayRef, Int64Array, NullArray, RecordBatch, UInt16Array, UInt32Array, new_null_array};
 use arrow_buffer::ScalarBuffer;
-use arrow_schema::{ArrowError, Schema, SchemaRef};
+use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
 use arrow_select::concat::concat;
 use arrow_select::take::take;
 use quipu_calc::lookup::WindowValues;
@@ -26,21 +26,47 @@ pub(super) struct NumberedRows {
     numbers: RowNumbers,
     /// The other columns.
     columns: Vec<ArrayRef>,
+    /// If set, the index in `columns` of each row's values, which have primitive types. Arguments have no codes.
+    codes: Option<UInt16Array>,
 }
 
 impl NumberedRows {
     /// Concatenates batches. Returns `None` if they have no rows.
     pub(super) fn new(batches: &[RecordBatch]) -> Result<Option<Self>, ArrowError> {
+        Self::with_columns(batches, &|_| true)
+    }
+
+    /// Like [`Self::new`], but the columns that are not kept get the type `Null`, which takes no memory.
+    pub(super) fn with_columns(
+        batches: &[RecordBatch],
+        is_kept: &dyn Fn(usize) -> bool,
+    ) -> Result<Option<Self>, ArrowError> {
+        let len: usize = batches.iter().map(RecordBatch::num_rows).sum();
         let numbers = || batches.iter().flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values().iter());
         let Some((first, last)) = numbers().next().zip(numbers().next_back()) else { return Ok(None) };
         let column = |index| concat(&Vec::from_iter(batches.iter().map(|batch| batch.column(index).as_ref())));
-        let numbers = if (last + 1 - first) as usize == batches.iter().map(RecordBatch::num_rows).sum::<usize>() {
+        let numbers = if (last + 1 - first) as usize == len {
             RowNumbers::Consecutive(*first..last + 1)
         } else {
             RowNumbers::Listed(column(0)?.as_primitive::<Int64Type>().values().clone())
         };
-        let columns = (1..batches[0].num_columns()).map(column).collect::<Result<_, _>>()?;
-        Ok(Some(Self { types: batches[0].schema(), numbers, columns }))
+        let (mut types, mut columns) = (batches[0].schema(), Vec::new());
+        for index in 1..types.fields().len() {
+            columns.push(if is_kept(index) {
+                column(index)?
+            } else {
+                let mut fields = types.fields().to_vec();
+                fields[index] = Arc::new(Field::new("", DataType::Null, true));
+                types = Arc::new(Schema::new(fields));
+                Arc::new(NullArray::new(len))
+            });
+        }
+        Ok(Some(Self { types, numbers, columns, codes: None }))
+    }
+
+    /// Replaces the columns by `columns`, which have one value for each group. `groups` has the group of each row.
+    pub(super) fn with_group_values(self, types: SchemaRef, columns: Vec<ArrayRef>, groups: &[u32]) -> Self {
+        Self { types, columns, codes: Some(Vec::from_iter(groups.iter().map(|group| *group as u16)).into()), ..self }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -49,7 +75,8 @@ impl NumberedRows {
 
     pub(super) fn memory_bytes(&self) -> usize {
         let numbers = if let RowNumbers::Listed(numbers) = &self.numbers { size_of_val(&**numbers) } else { 0 };
-        numbers + estimated_bytes(&self.columns)
+        let columns = self.columns.chunks(1).filter(|own| !own[0].data_type().is_null()).map(estimated_bytes);
+        numbers + columns.sum::<usize>() + self.codes.as_ref().map_or(0, |codes| size_of_val(&**codes.values()))
     }
 
     #[inline]
@@ -72,7 +99,18 @@ impl NumberedRows {
     pub(super) fn column_of_rows(&self, index: usize, rows: &Range<u64>) -> Option<ArrayRef> {
         let RowNumbers::Consecutive(numbers) = &self.numbers else { return None };
         let offset = usize::try_from(rows.start as i64 + 1 - numbers.start).ok()?;
-        ((rows.end as i64) < numbers.end).then(|| self.columns[index].slice(offset, (rows.end - rows.start) as usize))
+        let len = ((rows.end as i64) < numbers.end).then_some((rows.end - rows.start) as usize)?;
+        let Some(codes) = &self.codes else { return Some(self.columns[index].slice(offset, len)) };
+        take(&self.columns[index], &codes.slice(offset, len), None).ok()
+    }
+
+    /// Stores an index for each of `rows` in `positions`, which begins at the row number of the first one.
+    fn scatter(&self, rows: Range<usize>, indexes: impl Iterator<Item = u32>, positions: &mut [u32]) {
+        let RowNumbers::Listed(numbers) = &self.numbers else {
+            return positions.iter_mut().zip(indexes).for_each(|(at, index)| *at = index);
+        };
+        let first = numbers[rows.start];
+        numbers[rows].iter().zip(indexes).for_each(|(number, index)| positions[(number - first) as usize] = index);
     }
 
     /// Returns the `columns` of these `rows`, or of all rows. Column 0 holds the row numbers.
@@ -82,10 +120,11 @@ impl NumberedRows {
             (RowNumbers::Consecutive(numbers), None) => numbers.clone().collect(),
             (RowNumbers::Listed(numbers), None) => numbers.clone(),
         };
-        let column = |index: &usize| match (index.checked_sub(1), rows) {
-            (None, _) => Ok(Arc::new(Int64Array::new(numbers.clone(), None)) as ArrayRef),
-            (Some(index), None) => Ok(Arc::clone(&self.columns[index])),
-            (Some(index), Some(rows)) => take(&self.columns[index], rows, None),
+        let column = |index: &usize| match (index.checked_sub(1), rows, &self.codes) {
+            (None, ..) => Ok(Arc::new(Int64Array::new(numbers.clone(), None)) as ArrayRef),
+            (Some(index), None, None) => Ok(Arc::clone(&self.columns[index])),
+            (Some(index), None, Some(codes)) => take(&self.columns[index], codes, None),
+            (Some(index), Some(rows), _) => take(&self.columns[index], rows, None),
         };
         let arrays = columns.iter().map(column).collect::<Result<_, _>>()?;
         RecordBatch::try_new(Arc::new(self.types.project(columns)?), arrays)
@@ -102,9 +141,11 @@ pub(super) fn window_values(types: &Schema, parts: &[&NumberedRows], rows: &Rang
     let nulls = types.fields().iter().skip(1).map(|field| values_of(&new_null_array(field.data_type(), 1), 0));
     let (mut positions, mut calls, mut count) = (vec![0; (last + 1 - first) as usize], Vec::from_iter(nulls), 0_u32);
     let has_nulls = parts.iter().flat_map(|(part, _)| &part.columns).any(|column| column.null_count() > 0);
-    let is_ordered =
-        parts.iter().flat_map(|(part, own)| [own.start, own.end - 1].map(|row| part.number(row))).is_sorted();
-    let len = parts.iter().map(|(_, own)| own.len()).sum();
+    let is_ordered = parts.iter().all(|(part, _)| part.codes.is_none())
+        && parts.iter().flat_map(|(part, own)| [own.start, own.end - 1].map(|row| part.number(row))).is_sorted();
+    let is_complete = parts.iter().map(|(_, own)| own.len()).sum::<usize>() == positions.len() && !has_nulls;
+    let stored = |part: &NumberedRows, own| if part.codes.is_some() { 0..part.columns[0].len() } else { own };
+    let len = parts.iter().map(|(part, own)| stored(part, own.clone()).len()).sum();
     for (index, call) in calls.iter_mut().enumerate() {
         call.states.reserve_exact(len);
         match &mut call.column {
@@ -119,25 +160,18 @@ pub(super) fn window_values(types: &Schema, parts: &[&NumberedRows], rows: &Rang
         }
     }
     for (part, own) in parts {
+        let stored = stored(part, own.clone());
         for (call, column) in calls.iter_mut().zip(&part.columns) {
-            let mut more = values_of(&column.slice(own.start, own.len()), 0);
+            let mut more = values_of(&column.slice(stored.start, stored.len()), 0);
             call.column.append(&mut more.column);
             call.states.append(&mut more.states);
         }
-        let (indexes, start) = (count + 1..count + 1 + own.len() as u32, (part.number(own.start) - first) as usize);
-        count += own.len() as u32;
-        match &part.numbers {
-            RowNumbers::Consecutive(_) => {
-                positions[start..].iter_mut().zip(indexes).for_each(|(at, index)| *at = index);
-            }
-            RowNumbers::Listed(numbers) => {
-                numbers[own]
-                    .iter()
-                    .zip(indexes)
-                    .for_each(|(number, index)| positions[(number - first) as usize] = index);
-            }
+        let (positions, next) = (&mut positions[(part.number(own.start) - first) as usize..], count + 1);
+        count += stored.len() as u32;
+        match part.codes.as_ref().map(|codes| codes.values()[own.clone()].iter()) {
+            Some(codes) => part.scatter(own, codes.map(|code| next.wrapping_add((*code).into())), positions),
+            None => part.scatter(own, next..count + 1, positions),
         }
     }
-    let is_complete = count as usize == positions.len() && !has_nulls;
     WindowValues { first_row: first.unsigned_abs() - 1, positions, calls, is_complete, is_ordered }
 }

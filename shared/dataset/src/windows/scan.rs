@@ -5,7 +5,7 @@
 
 use super::aggregate::AggregateState;
 use super::groups::ScanGroups;
-use super::held::{HeldArguments, HeldValues};
+use super::held::{HeldArguments, HeldValues, ScanBatch};
 use super::numbered::NumberedRows;
 use super::order::{SortedPartition, UnsortedPartition};
 use super::state::CallState;
@@ -18,7 +18,11 @@ use arrow_schema::ArrowError;
 use arrow_select::take::take;
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::windows::{WindowPass, WindowScan};
+use std::ops::Range;
 use std::sync::Arc;
+
+/// A span holds its aggregates once per group, instead of once per row, if it has this many rows for each group.
+const ROWS_PER_GROUP_MIN: usize = 4;
 
 /// The arguments that one shard has for a scan.
 #[derive(Clone, Copy)]
@@ -116,8 +120,8 @@ impl<'a> PartitionScan<'a> {
         if self.scan.order.is_empty() {
             while self.is_aggregating() {
                 read(&mut |chunk| {
-                    if let Some(batch) = self.decode(chunk)? {
-                        let groups = self.groups.numbers(self.scan, &batch).map_err(WindowError::from)?;
+                    if let Some((batch, known)) = self.decode(chunk)? {
+                        let groups = self.groups_of(&batch, known)?;
                         self.aggregate(&batch, &groups)?;
                     }
                     write(Vec::new(), self.memory_bytes())
@@ -170,23 +174,32 @@ impl<'a> PartitionScan<'a> {
         (self.groups.memory_bytes() + states) as u64
     }
 
-    fn decode(&self, input: ScanInput<'_>) -> Result<Option<RecordBatch>, WindowError> {
-        Ok(match input {
-            ScanInput::Encoded(chunk) => decode_arrow([&self.arguments.header, chunk].concat())?.1.pop(),
-            ScanInput::Rows(batch) => Some(batch.project(&self.scan.columns)?).filter(|batch| batch.num_rows() > 0),
-            ScanInput::Held(arguments, partition) => {
-                Some(arguments.batch(self.scan, partition)?).filter(|batch| batch.num_rows() > 0)
+    fn decode(&mut self, input: ScanInput<'_>) -> Result<Option<ScanBatch>, WindowError> {
+        let batch = match input {
+            ScanInput::Encoded(chunk) => {
+                decode_arrow([&self.arguments.header, chunk].concat())?.1.pop().map(|batch| (batch, None))
             }
-        })
+            ScanInput::Rows(batch) => Some((batch.project(&self.scan.columns)?, None)),
+            ScanInput::Held(arguments, partition) => Some(arguments.batch(self.scan, partition, &mut self.groups)?),
+        };
+        Ok(batch.filter(|(batch, _)| batch.num_rows() > 0))
+    }
+
+    fn groups_of(&mut self, batch: &RecordBatch, known: Option<Vec<u32>>) -> Result<Vec<u32>, WindowError> {
+        Ok(known.map_or_else(|| self.groups.numbers(self.scan, batch), Ok)?)
     }
 
     /// Keeps the values of a span in memory, or appends them to `chunks`, after any that were kept so far.
     fn emit(&mut self, key: u64, values: RecordBatch, chunks: &mut KeyedChunks) -> Result<(), WindowError> {
-        let Some(held) = &mut self.held else {
+        if self.held.is_none() {
             chunks.push((key, self.values.encode(&values)?));
             return Ok(());
-        };
-        let Some(rows) = NumberedRows::new(&[values])? else { return Ok(()) };
+        }
+        self.keep(key, NumberedRows::new(&[values])?, chunks)
+    }
+
+    fn keep(&mut self, key: u64, rows: Option<NumberedRows>, chunks: &mut KeyedChunks) -> Result<(), WindowError> {
+        let (Some(held), Some(rows)) = (&mut self.held, rows) else { return Ok(()) };
         let is_full = held.charge.grow(rows.memory_bytes() as u64).is_err();
         held.spans.push((key, rows));
         if is_full && let Some(held) = self.held.take() {
@@ -212,13 +225,21 @@ impl<'a> PartitionScan<'a> {
     }
 
     fn stream(&mut self, chunk: ScanInput<'_>) -> Result<KeyedChunks, WindowError> {
-        let mut spans = self.decode(chunk)?.map(|batch| self.spans(&batch)).unwrap_or_default();
+        let Some((batch, known)) = self.decode(chunk)? else { return Ok(Vec::new()) };
+        let mut spans = self.spans(&batch);
         if self.scan.is_reversed {
             spans.reverse();
         }
         let mut chunks = Vec::new();
-        for (key, rows) in spans {
-            let (groups, numbers) = (self.groups.numbers(self.scan, &rows)?.into(), rows.column(0));
+        for (key, span) in spans {
+            let rows = batch.slice(span.start, span.len());
+            let groups = self.groups_of(&rows, known.as_ref().map(|all| all[span].to_vec()))?;
+            if let Some(columns) = self.group_values(groups.len()) {
+                let (numbers, types) = (NumberedRows::new(&[rows.project(&[0])?])?, Arc::clone(&self.scan.types));
+                self.keep(key, numbers.map(|own| own.with_group_values(types, columns, &groups)), &mut chunks)?;
+                continue;
+            }
+            let (groups, numbers) = (groups.into(), rows.column(0));
             let mut columns = self.compute(&rows, &groups, &|row| numbers.as_primitive::<Int64Type>().value(row))?;
             columns.insert(0, Arc::clone(numbers));
             let values = RecordBatch::try_new(Arc::clone(&self.scan.types), columns)?;
@@ -227,10 +248,18 @@ impl<'a> PartitionScan<'a> {
         Ok(chunks)
     }
 
+    /// Returns the aggregates of all groups, if a span of this many `rows` should hold them instead of its rows' values.
+    fn group_values(&self, rows: usize) -> Option<Vec<ArrayRef>> {
+        let are_few = self.groups.len() <= (rows / ROWS_PER_GROUP_MIN).min(u16::MAX.into());
+        let primitive = |state: &AggregateState| state.values().filter(|all| all.data_type().is_primitive()).cloned();
+        (are_few && self.held.is_some() && self.running.is_empty())
+            .then(|| self.aggregates.iter().map(primitive).collect())?
+    }
+
     fn hold(&mut self, chunk: ScanInput<'_>, rows: &mut UnsortedPartition) -> Result<(), WindowError> {
-        if let Some(batch) = self.decode(chunk)? {
+        if let Some((batch, known)) = self.decode(chunk)? {
             let keys = key_rows(self.scan, &batch, &self.scan.order)?;
-            rows.push(&batch, self.scan.keys.start, keys, self.groups.numbers(self.scan, &batch)?)?;
+            rows.push(&batch, self.scan.keys.start, keys, self.groups_of(&batch, known)?)?;
         }
         Ok(())
     }
@@ -252,20 +281,20 @@ impl<'a> PartitionScan<'a> {
     ) -> Result<KeyedChunks, WindowError> {
         let mut chunks = Vec::new();
         let batch = RecordBatch::try_new(Arc::clone(&self.scan.types), rows.in_input_order(values, index)?)?;
-        for (key, values) in self.spans(&batch) {
-            self.emit(key, values, &mut chunks)?;
+        for (key, span) in self.spans(&batch) {
+            self.emit(key, batch.slice(span.start, span.len()), &mut chunks)?;
         }
         Ok(chunks)
     }
 
-    /// Splits a batch, whose rows are in input order, into one slice for each result chunk key.
-    fn spans(&self, batch: &RecordBatch) -> Vec<(u64, RecordBatch)> {
+    /// Splits a batch, whose rows are in input order, into one range of rows for each result chunk key.
+    fn spans(&self, batch: &RecordBatch) -> Vec<(u64, Range<usize>)> {
         let (numbers, span) = (batch.column(0).as_primitive::<Int64Type>().values(), span_rows(self.scan));
         let key_of = |number: &i64| number.unsigned_abs().saturating_sub(1) / span;
         let (mut spans, mut first) = (Vec::new(), 0);
         while let Some(key) = numbers.get(first).map(key_of) {
             let rows = numbers[first..].partition_point(|number| key_of(number) <= key).max(1);
-            spans.push((key, batch.slice(first, rows)));
+            spans.push((key, first..first + rows));
             first += rows;
         }
         spans

@@ -6,9 +6,10 @@ use arrow_schema::DataType;
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{JobProgram, ProgramInput};
+use quipu_calc::table::{TableFile, columnar::infer_types};
 use quipu_calc::windows::{WindowCall, WindowFunction};
 use quipu_calc::{FormulaLimits, TierChoice};
-use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, OnError, SortKey};
+use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, OnError, SortKey, TableFormat, TableInput};
 
 const ROWS: usize = 200;
 
@@ -109,10 +110,15 @@ fn sweep(formula: &str, rows: i64, descending_by: Option<&str>) -> JobSpec {
 
 /// Computes the window function of a sweep in two shards, and returns the output for the rows after the first block.
 fn swept(spec: &JobSpec, rows: u64, route: Route) -> Result<Bytes, WindowError> {
+    output_of(spec, &ProgramInput::Generated, rows, route)
+}
+
+/// Like [`swept`], for any input.
+fn output_of(spec: &JobSpec, input: &ProgramInput, rows: u64, route: Route) -> Result<Bytes, WindowError> {
     let program = JobProgram::compile(spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
     let memory = RunMemory::new(ByteBudget::new("memory", 1 << 30));
     let run = |program: &JobProgram, rows, lookups: &[_]| {
-        program.run_with(rows, &ProgramInput::Generated, lookups, &Arc::default(), &memory).unwrap()
+        program.run_with(rows, input, lookups, &Arc::default(), &memory).unwrap()
     };
     let pass = &program.window_passes()[0];
     let scan = &pass.scans[0];
@@ -175,6 +181,49 @@ fn window_values_from_in_memory_columns_match_encoded_chunks() {
     }
 }
 
+#[test]
+fn encoded_keys_and_group_values_match_encoded_chunks() {
+    let text = r#"if(i % 7 == 0, null, if(i % 7 == 1, "", "é, longer than a word " + str(i % 7)))"#;
+    for formula in [
+        format!("over(mean(if(i % 7 == 2, null, i * 0.1)), {text})"),
+        format!("over(max(str(i)), {text})"),
+        format!("rank(i % 13, {text}, i % 2)"),
+        format!("lead({text}, 2, {text})"),
+        "over(median(i), i - i % 1000) + over(min(i), i - i % 1000)".into(),
+        r#"over(sum(dec("0.25") * i))"#.into(),
+        // Only the second shard has few keys.
+        "cumsum(i, if(i < 8192, i, i % 9))".into(),
+        "rank(i % 5, if(i < 8192, i, i % 9))".into(),
+        // Four rows fail.
+        "over(sum(i + 0 % (i % 9000)), (i % 3 - 1) * 0.0)".into(),
+    ] {
+        let spec = JobSpec { on_error: OnError::Skip, ..sweep(&formula, 36_000, None) };
+        let expected = swept(&spec, 36_000, Route::Encoded).unwrap();
+        for route in [Route::Partitions(u64::MAX), Route::Partitions(30_000), Route::Whole] {
+            assert!(swept(&spec, 36_000, route).unwrap() == expected, "{formula}, {route:?}");
+        }
+    }
+}
+
+#[test]
+fn held_arguments_keep_the_first_row_of_each_key_in_order() {
+    let order = "if(i % 3 == 0, null, i - i % 500)";
+    let unique = Some(vec!["if(i % 7 == 0, null, str(i % 7))".into()]);
+    let spec = JobSpec { unique, on_error: OnError::Fail, ..sweep("i", 20_000, Some(order)) };
+    let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
+    let (pass, memory) = (&program.window_passes()[0], RunMemory::new(ByteBudget::new("memory", 1 << 30)));
+    let output = pass.arguments.run_with(0..20_000, &ProgramInput::Generated, &[], &Arc::default(), &memory).unwrap();
+    let held = HeldArguments::new(pass, &output, memory.budget()).unwrap().unwrap();
+    let (batch, _) = held.batch(&pass.scans[0], None, &mut groups::ScanGroups::default()).unwrap();
+    let mut seen = std::collections::HashSet::new();
+    let expected = Vec::from_iter((19_500..20_000).filter(|i| i % 3 > 0 && seen.insert(i % 7)).map(|i| i + 1));
+    assert_eq!(batch.column(0).as_primitive::<Int64Type>().values()[..], expected);
+}
+
+fn argument_rows(pass: &WindowPass, output: &ProgramOutput) -> usize {
+    argument_batches(pass, output).unwrap().iter().map(RecordBatch::num_rows).sum()
+}
+
 /// Returns the last column of each output row.
 fn results(spec: &JobSpec, rows: u64, route: Route) -> Vec<i64> {
     let text = String::from_utf8(swept(spec, rows, route).unwrap().into()).unwrap();
@@ -198,9 +247,39 @@ fn unique_keeps_the_first_row_on_every_route() {
         let mut seen = std::collections::HashSet::new();
         expected.retain(|i| seen.insert((i % 5, i / width)) && *i >= BLOCK_ROWS as i64);
         expected.sort_unstable();
-        for route in [Route::Encoded, Route::Partitions(u64::MAX), Route::Partitions(20_000), Route::Whole] {
+        for route in [Route::Encoded, Route::Partitions(u64::MAX), Route::Partitions(2_000), Route::Whole] {
             assert!(results(&spec, 36_000, route) == expected, "{width}, {is_ordered}, {on_error:?}, {route:?}");
         }
+    }
+}
+
+#[test]
+fn skipping_blocks_of_duplicates_keeps_the_output() {
+    // Keys begin in the last and in the first row of a block, and some blocks have no new key.
+    let key = |row: i64| [12_287, 20_480, 30_001].partition_point(|first| *first <= row) as i64;
+    let column =
+        |value: &dyn Fn(i64) -> i64| Arc::new(Int64Array::from_iter_values((0..40_000).map(value))) as ArrayRef;
+    let table = RecordBatch::try_from_iter([("i", column(&|row| row)), ("k", column(&key))]).unwrap();
+    let mut writer = parquet::arrow::ArrowWriter::try_new(tempfile::tempfile().unwrap(), table.schema(), None).unwrap();
+    writer.write(&table).unwrap();
+    let file = writer.into_inner().unwrap();
+    let len = file.metadata().unwrap().len();
+    let input =
+        ProgramInput::File { file: Arc::new(TableFile::new(String::new(), file, None).unwrap()), offset: 0, len };
+    for (condition, order) in [(None, None), (Some("i % 3 == 1"), None), (None, Some("i"))] {
+        let kind = JobKind::Map {
+            formula: "i + 1".into(),
+            condition: condition.map(str::to_owned),
+            name: "result".into(),
+            schema: infer_types(TableFormat::Parquet, table.schema_ref(), 0).unwrap().schema,
+            input: TableInput::Shared { path: "/table".into(), version: None },
+        };
+        let spec = JobSpec { kind, unique: Some(vec!["k".into()]), ..sweep("i", 1, order) };
+        // Blocks are skipped only with `Fail`.
+        let [skipped, plain] = [OnError::Fail, OnError::Skip]
+            .map(|on_error| output_of(&JobSpec { on_error, ..spec.clone() }, &input, 40_000, Route::Whole).unwrap());
+        assert!(!plain.is_empty());
+        assert_eq!(skipped, plain, "{condition:?}, {order:?}");
     }
 }
 
@@ -225,7 +304,7 @@ fn every_tier_omits_the_same_duplicates_from_the_arguments_of_unique() {
             let (pass, memory) = (&program.window_passes()[0], RunMemory::new(ByteBudget::new("memory", 1 << 30)));
             let output =
                 pass.arguments.run_with(0..9_000, &ProgramInput::Generated, &[], &Arc::default(), &memory).unwrap();
-            assert_eq!(super::argument_rows(pass, &output).unwrap().unwrap().len(), 3, "{key}");
+            assert_eq!(argument_rows(pass, &output), 3, "{key}");
             output.bytes
         });
         assert_eq!(typed, tree, "{key}");
@@ -242,7 +321,7 @@ fn shard_stops_omitting_duplicates_at_the_limits_on_keys() {
         let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
         let (pass, memory) = (&program.window_passes()[0], RunMemory::new(ByteBudget::new("memory", 1 << 30)));
         let output = pass.arguments.run_with(0..rows, &ProgramInput::Generated, &[], &Arc::default(), &memory).unwrap();
-        let kept = argument_rows(pass, &output).unwrap().unwrap().len();
+        let kept = argument_rows(pass, &output);
         assert_eq!(kept as u64, searched_blocks * BLOCK_ROWS / 2 + BLOCK_ROWS);
     }
 }
