@@ -111,6 +111,32 @@ pub(super) fn put_slice(out: &mut Vec<u8>, slice: &[u8]) {
     out.extend_from_slice(slice);
 }
 
+/// Returns the number of bytes that [`put_count`] appends.
+#[inline(always)]
+pub(super) fn count_bytes(count: u64) -> usize {
+    if count < 0x80 { 1 } else { count.ilog2() as usize / 7 + 1 }
+}
+
+/// Returns the number of bytes that [`put_slice`] appends for a slice of `len` bytes.
+#[inline(always)]
+pub(super) fn slice_bytes(len: usize) -> usize {
+    count_bytes(len as u64) + len
+}
+
+/// Overwrites the front of `out` with the bytes of [`put_slice`], and returns the rest of `out`.
+#[inline(always)]
+pub(super) fn fill_slice<'a>(mut out: &'a mut [u8], slice: &[u8]) -> &'a mut [u8] {
+    let mut len = slice.len();
+    while len >= 0x80 {
+        out[0] = len as u8 | 0x80;
+        (out, len) = (&mut out[1..], len >> 7);
+    }
+    out[0] = len as u8;
+    let (own, rest) = out[1..].split_at_mut(slice.len());
+    own.copy_from_slice(slice);
+    rest
+}
+
 #[inline]
 pub(super) fn take_slice<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = usize::try_from(take_count(bytes)?).ok()?;
@@ -143,6 +169,7 @@ mod tests {
                 let mut bytes = Vec::new();
                 put_count(&mut bytes, count);
                 prop_assert_eq!(&bytes, &postcard::to_stdvec(&count).unwrap());
+                prop_assert_eq!(bytes.len(), super::count_bytes(count));
                 bytes.extend(after);
                 bytes.truncate(len);
                 let (mut ours, mut theirs) = (&bytes[..], &bytes[..]);

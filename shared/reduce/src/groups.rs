@@ -23,10 +23,11 @@ pub use runs::write_entry;
 pub use runs::{RunFile, RunStorage};
 
 use super::aggregators::{Accumulators, PassNeed};
+use super::encoding::{fill_slice, slice_bytes};
 use super::job::{JobReducers, NamedResult};
 use super::key_column::KeyColumn;
 use super::limits::{PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
-use super::prefetch::{prefetch_at, prefetch_ends};
+use super::prefetch::{ROWS_AHEAD, prefetch_ends};
 use super::{ReduceError, parse};
 use bytes::Bytes;
 use quipu_spec::block::{Block, RowState, Values};
@@ -41,8 +42,6 @@ pub(super) const GROUPS: u8 = 0xf2;
 /// Memory limit for the groups of one shard. A shard that exceeds it ends after the current block, and its remaining
 /// rows go to a new shard.
 const SHARD_BYTES_MAX: u64 = 32 << 20;
-/// The number of groups that are prefetched and then serialized together.
-const WRITTEN_AT_ONCE: usize = 64;
 /// Sorted runs are left unmerged while their number and their total size stay within these two limits.
 const RUNS_MAX: usize = 512;
 const UNMERGED_BYTES_MIN: usize = 16 << 20;
@@ -282,36 +281,38 @@ impl GroupReducers {
             }
             return;
         }
-        // Serialize the states in memory order first, and only then sort by key. Random access to the serialized bytes
-        // is cheaper than random access to the states.
-        let (mut states, mut starts) =
-            (Vec::with_capacity(self.states.memory_bytes()), Vec::with_capacity(self.table.len() + 1));
-        starts.push(0);
-        for group in 0..self.table.len() {
-            self.states.write(group, &mut states);
-            starts.push(states.len());
-        }
-        out.reserve(states.len() + self.table.key_bytes() + 4 * self.table.len());
-        let mut sorted = self.table.sorted();
-        let mut batch = Vec::with_capacity(WRITTEN_AT_ONCE);
-        loop {
-            batch.clear();
-            batch.extend(sorted.by_ref().take(WRITTEN_AT_ONCE));
-            if batch.is_empty() {
-                return;
+        // Read the groups in memory order, and write each entry at its offset in the run. That misses the cache once
+        // for each group, where reading in key order would miss it for the key, the states and the offsets of both.
+        let (order, groups, mut buffer) = (self.table.sorted(), 0..self.table.len(), Vec::new());
+        let measured: Option<Vec<usize>> = groups.clone().map(|group| self.states.written_bytes(group)).collect();
+        let is_measured = measured.is_some();
+        let lens = measured.unwrap_or_else(|| {
+            buffer.reserve(self.states.memory_bytes());
+            Vec::from_iter(groups.clone().map(|group| {
+                let start = buffer.len();
+                self.states.write(group, &mut buffer);
+                buffer.len() - start
+            }))
+        });
+        let entry_bytes = |group: usize| slice_bytes(self.table.key(group).len()) + slice_bytes(lens[group]);
+        let mut offsets = Vec::from_iter(groups.map(entry_bytes));
+        let end = order.fold(out.len(), |start, group| start + std::mem::replace(&mut offsets[group], start));
+        // In a partial, the run's length follows.
+        out.reserve_exact(end - out.len() + size_of::<u64>());
+        out.resize(end, 0);
+        let mut start = 0;
+        for (group, (offset, len)) in offsets.iter().zip(&lens).enumerate() {
+            if let Some(later) = offsets.get(group + ROWS_AHEAD) {
+                prefetch_ends(&out[*later..][..entry_bytes(group + ROWS_AHEAD)]);
             }
-            // The offsets miss the cache as often as the bytes that they point to.
-            for &group in &batch {
-                self.table.prefetch_offset(group);
-                prefetch_at(&starts, group);
+            if is_measured {
+                buffer.clear();
+                self.states.write(group, &mut buffer);
+                assert_eq!(buffer.len(), *len, "a state must have its measured size");
+                start = 0;
             }
-            for &group in &batch {
-                prefetch_ends(self.table.key(group));
-                prefetch_at(&states, starts[group]);
-            }
-            for &group in &batch {
-                write_entry(out, self.table.key(group), &states[starts[group]..starts[group + 1]]);
-            }
+            fill_slice(fill_slice(&mut out[*offset..], self.table.key(group)), &buffer[start..][..*len]);
+            start += len;
         }
     }
 

@@ -151,6 +151,11 @@ impl Leaders {
         kept.for_each(|slot| out.extend_from_slice(&self.bytes[slot.start..][..slot.len]));
     }
 
+    /// Returns the number of bytes that [`Self::write`] appends. The count of rows takes one.
+    pub(super) fn written_bytes(&self, group: usize) -> usize {
+        1 + self.slots_of(group).iter().map(|slot| slot.len).sum::<usize>()
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         size_of_val(&*self.thresholds) + size_of_val(&*self.slots) + self.bytes.len()
     }

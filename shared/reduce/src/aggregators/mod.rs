@@ -348,6 +348,11 @@ impl Accumulators {
         self.aggregators.iter().for_each(|(.., states)| states.write(group, out));
     }
 
+    /// Returns the number of bytes that [`Self::write`] appends, if it is known without serializing the states.
+    pub(super) fn written_bytes(&self, group: usize) -> Option<usize> {
+        self.aggregators.iter().map(|(.., states)| states.written_bytes(group)).sum()
+    }
+
     /// Merges the output of [`Self::write`] into a group.
     pub(super) fn absorb(&mut self, group: usize, mut bytes: &[u8]) -> Result<(), ReduceError> {
         match self.aggregators.iter_mut().try_for_each(|(.., states)| states.absorb(group, &mut bytes)) {

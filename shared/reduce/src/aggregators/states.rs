@@ -18,6 +18,7 @@ pub(super) trait AnyStates: Debug + Send + Sync {
     fn resize(&mut self, groups: usize);
     fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>);
     fn write(&self, group: usize, out: &mut Vec<u8>);
+    fn written_bytes(&self, group: usize) -> Option<usize>;
     fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()>;
     fn result(&self, group: usize, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
     fn short_result(&self, group: usize, reduction: &Reduction) -> Option<(i64, u8)>;
@@ -257,8 +258,20 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     fn write(&self, group: usize, out: &mut Vec<u8>) {
         match &self.leaders {
             Some(leaders) => leaders.write(group, out),
+            // Moving a state that was just built into a `Cow` would stall on its stores.
+            None if L::NEEDS.is_some() && self.states.is_empty() => {
+                let mut state = L::State::default();
+                if let Some((layout, totals)) = self.totals.get(group) {
+                    self.aggregator.add_totals(&mut state, layout, totals);
+                }
+                self.aggregator.write(&state, out);
+            }
             None => self.aggregator.write(&self.state(group), out),
         }
+    }
+
+    fn written_bytes(&self, group: usize) -> Option<usize> {
+        self.leaders.as_ref().map(|leaders| leaders.written_bytes(group))
     }
 
     fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()> {

@@ -7,7 +7,7 @@ use super::states::{AnyStates, groups_of_values, has_all_values};
 use super::{AggregateResult, AggregateRows, NO_GROUP, PassNeed};
 use crate::ReduceError;
 use crate::cells::{put_text, take_text};
-use crate::encoding::{put_count, take_count};
+use crate::encoding::{count_bytes, put_count, slice_bytes, take_count};
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_at};
 use quipu_spec::block::{Column, Texts};
 use quipu_spec::job::{Reduction, Scalar};
@@ -211,6 +211,13 @@ impl AnyStates for TextStates {
                 out.push(0);
             }
         }
+    }
+
+    fn written_bytes(&self, group: usize) -> Option<usize> {
+        let slot = self.slots.get(group)?;
+        // The count of rows, the cell's tag, and for a rank the count of input cells.
+        let fixed = 2 + usize::from(matches!(self.choice, TextChoice::Min | TextChoice::Max));
+        Some(if slot.is_free() { 1 } else { fixed + slice_bytes(slot.len) + count_bytes(slot.row) })
     }
 
     fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()> {

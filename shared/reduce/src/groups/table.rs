@@ -10,7 +10,7 @@ use super::long::LongSlots;
 use super::recent::{self, RecentTexts};
 use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
-use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch, prefetch_at};
+use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
 use crate::radix::sorted_indexes;
 use foldhash::quality::RandomState;
 use quipu_spec::block::{Column, RowState, Texts, spread_rows};
@@ -297,12 +297,5 @@ impl KeyTable {
     #[inline(always)]
     pub(super) fn key(&self, group: usize) -> &[u8] {
         self.keys.bytes_of(group)
-    }
-
-    /// Prefetches the offsets that [`Self::key`] reads.
-    #[inline(always)]
-    pub(super) fn prefetch_offset(&self, group: usize) {
-        prefetch_at(&self.keys.ends, group.wrapping_sub(1));
-        prefetch_at(&self.keys.ends, group);
     }
 }

@@ -433,6 +433,7 @@ proptest! {
             };
             let blocks = Vec::from_iter(blocks.iter().map(|rows| rows.iter().map(row).collect()));
             assert_kernels_match_rows(ty, "count,sum,min,max,stddev,median,distinct,top(3),bottom(2)", &blocks, &order);
+            assert_kernels_match_rows(ty, "top(3),bottom(2)", &blocks, &order);
         }
     }
 }
@@ -565,4 +566,32 @@ fn merged_long_keys_match_a_sorted_map() {
     let expected: String =
         model.iter().map(|(text, count)| format!("{{\"k\":\"{text}\",\"count\":{count}}}\n")).collect();
     assert!(all.finish(u64::MAX).unwrap() == expected.as_bytes());
+}
+
+/// Returns the groups of 3,000 rows of nullable strings, some of which have lengths of two or three varint bytes.
+fn text_groups(reductions: &str) -> GroupReducers {
+    let mut plan = plan(ColumnType::String, &parse_reductions(reductions).unwrap());
+    plan.keys[0].1 = ColumnType::String;
+    let text = |n: usize| match n {
+        _ if n % 400 == 9 => Scalar::Empty,
+        7 => Scalar::String("x".repeat(20_000)),
+        _ => Scalar::String(["a", "é", "\"", "\0", "z", "b", "c"][n % 7].repeat(n % 131)),
+    };
+    let rows = Vec::from_iter((0..3_000).map(|row| [row * 7_919 % 800, row].map(text)));
+    partial_in_order(&plan, &[rows], &[0], true)
+}
+
+#[test]
+fn scattered_entries_match_entries_written_in_key_order() {
+    for reductions in ["count", "min", "last", "first,max", "count,max"] {
+        let groups = text_groups(reductions);
+        let (mut run, mut expected) = (vec![7], vec![7]);
+        groups.write_table(&mut run);
+        for group in groups.table.sorted() {
+            let mut states = Vec::new();
+            groups.states.write(group, &mut states);
+            super::write_entry(&mut expected, groups.table.key(group), &states);
+        }
+        assert!(run == expected, "{reductions}");
+    }
 }
