@@ -1,7 +1,7 @@
 //! The kernel of `first`, `last`, `min` and `max` of strings.
 //!
 //! The strings of all groups share one buffer, and a candidate is compared where it lies, in its block or its partial.
-//! So neither a row nor a group needs an allocation.
+//! So neither a row nor a group needs an allocation. Groups may share one copy of a string from a small dictionary.
 
 use super::states::{AnyStates, groups_of_values, has_all_values};
 use super::{AggregateResult, AggregateRows, NO_GROUP, PassNeed};
@@ -9,13 +9,20 @@ use crate::ReduceError;
 use crate::cells::{put_text, take_text};
 use crate::encoding::{count_bytes, put_count, slice_bytes, take_count};
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_at};
+use foldhash::fast::RandomState;
 use quipu_spec::block::{Column, Texts};
 use quipu_spec::job::{Reduction, Scalar};
+use std::collections::HashMap;
+use std::hash::BuildHasher;
 
 /// A string is padded to a multiple of this size, so that one of a similar length can overwrite it.
 const ALIGNMENT_BYTES: usize = 16;
 /// The bytes of displaced strings are freed when they exceed both this size and a quarter of the memory in use.
 const GARBAGE_BYTES_MIN: usize = 64 << 10;
+/// Limit on the bytes of the strings that groups share, and of the dictionaries that they come from.
+const SHARED_BYTES_MAX: usize = 128 << 10;
+/// The bit of [`TextSlot::start`] that marks an offset in [`SharedTexts::bytes`].
+const SHARED: usize = 1 << (usize::BITS - 1);
 
 /// Which string of a group is kept.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -26,7 +33,7 @@ pub(super) enum TextChoice {
     Max,
 }
 
-/// A group's string: its row, and its span of [`TextStates::bytes`].
+/// A group's string: its row, and its span of [`TextStates::bytes`] or of the shared strings.
 #[derive(Clone, Copy, Debug)]
 struct TextSlot {
     row: u64,
@@ -41,8 +48,35 @@ impl TextSlot {
         self.start == Self::FREE.start
     }
 
+    /// Returns whether the slot has a span of [`TextStates::bytes`]. A free slot has none.
+    fn owns_bytes(self) -> bool {
+        self.start < SHARED
+    }
+
     fn capacity(self) -> usize {
         self.len.next_multiple_of(ALIGNMENT_BYTES)
+    }
+}
+
+/// Interned strings, which are never overwritten or freed.
+#[derive(Clone, Debug, Default)]
+struct SharedTexts {
+    bytes: Vec<u8>,
+    /// The offset of each string, by its hash.
+    starts: HashMap<u64, usize, RandomState>,
+}
+
+impl SharedTexts {
+    /// Returns the offset of `text`, unless it is new and does not fit, or another string has its hash.
+    fn intern(&mut self, text: &[u8]) -> Option<usize> {
+        let hash = self.starts.hasher().hash_one(text);
+        if let Some(start) = self.starts.get(&hash) {
+            return self.bytes[*start..].starts_with(text).then_some(*start);
+        }
+        let start = Some(self.bytes.len()).filter(|start| start + text.len() <= SHARED_BYTES_MAX)?;
+        self.bytes.extend_from_slice(text);
+        self.starts.insert(hash, start);
+        Some(start)
     }
 }
 
@@ -52,6 +86,10 @@ pub(super) struct TextStates {
     choice: TextChoice,
     slots: Vec<TextSlot>,
     bytes: Vec<u8>,
+    shared: SharedTexts,
+    /// The length that `bytes` would have if no string were shared. A partial repeats a shared string for each group,
+    /// so this is the size that is charged, and that ends a shard.
+    charged_bytes: usize,
     garbage_bytes: usize,
     /// The aggregator's own states. They take over, and `is_general` is set, at the first input that is not a string
     /// column or the valid state of a string.
@@ -61,16 +99,18 @@ pub(super) struct TextStates {
 
 impl TextStates {
     pub(super) fn new(choice: TextChoice, general: Box<dyn AnyStates>) -> Self {
-        Self { choice, slots: Vec::new(), bytes: Vec::new(), garbage_bytes: 0, general, is_general: false }
+        let (slots, bytes, shared) = Default::default();
+        Self { choice, slots, bytes, shared, charged_bytes: 0, garbage_bytes: 0, general, is_general: false }
     }
 
     #[inline(always)]
     fn text(&self, slot: TextSlot) -> &[u8] {
-        &self.bytes[slot.start..][..slot.len]
+        let bytes = if slot.owns_bytes() { &self.bytes } else { &self.shared.bytes };
+        &bytes[slot.start & !SHARED..][..slot.len]
     }
 
     #[inline(always)]
-    fn offer<'a>(&mut self, group: usize, row: u64, text: impl Fn() -> &'a [u8]) {
+    fn offer<'a>(&mut self, group: usize, row: u64, may_share: bool, text: impl Fn() -> &'a [u8]) {
         let known = self.slots[group];
         let wins = match self.choice {
             _ if known.is_free() => true,
@@ -80,23 +120,33 @@ impl TextStates {
             TextChoice::Max => self.text(known).cmp(text()).then(row.cmp(&known.row)).is_le(),
         };
         if wins {
-            self.replace(group, row, text());
+            self.replace(group, row, may_share, text());
         }
     }
 
-    fn replace(&mut self, group: usize, row: u64, text: &[u8]) {
+    fn replace(&mut self, group: usize, row: u64, may_share: bool, text: &[u8]) {
         let known = self.slots[group];
         let mut slot = TextSlot { row, start: known.start, len: text.len() };
-        if known.is_free() || slot.capacity() > known.capacity() {
+        let fits = slot.capacity() <= known.capacity();
+        if fits {
+            self.garbage_bytes += known.capacity() - slot.capacity();
+        } else {
+            self.garbage_bytes += known.capacity();
+            self.charged_bytes += slot.capacity();
+        }
+        if fits && known.owns_bytes() {
+            self.bytes[slot.start..][..slot.len].copy_from_slice(text);
+        } else if may_share
+            && slot.len > ALIGNMENT_BYTES
+            && let Some(start) = self.shared.intern(text)
+        {
+            slot.start = start | SHARED;
+        } else {
             slot.start = self.bytes.len();
             self.bytes.extend_from_slice(text);
             // A fixed-length copy compiles without a call to `memset`.
             self.bytes.extend_from_slice(&[0; ALIGNMENT_BYTES]);
             self.bytes.truncate(slot.start + slot.capacity());
-            self.garbage_bytes += known.capacity();
-        } else {
-            self.bytes[slot.start..][..slot.len].copy_from_slice(text);
-            self.garbage_bytes += known.capacity() - slot.capacity();
         }
         self.slots[group] = slot;
         if self.garbage_bytes > GARBAGE_BYTES_MIN.max(self.memory_bytes() / 4) {
@@ -107,23 +157,27 @@ impl TextStates {
     #[cold]
     fn free_garbage(&mut self) {
         let mut kept = Vec::with_capacity(self.bytes.len());
-        for slot in self.slots.iter_mut().filter(|slot| !slot.is_free()) {
+        for slot in self.slots.iter_mut().filter(|slot| slot.owns_bytes()) {
             let start = std::mem::replace(&mut slot.start, kept.len());
             kept.extend_from_slice(&self.bytes[start..][..slot.capacity()]);
         }
+        self.charged_bytes -= self.garbage_bytes;
         (self.bytes, self.garbage_bytes) = (kept, 0);
     }
 
     #[inline(always)]
     fn prefetch_text(&self, group: usize) {
         if let Some(slot) = self.slots.get(group) {
-            prefetch_at(&self.bytes, slot.start);
-            prefetch_at(&self.bytes, slot.start + slot.len);
+            let start = if slot.owns_bytes() { slot.start } else { 0 };
+            prefetch_at(&self.bytes, start);
+            prefetch_at(&self.bytes, start + slot.len);
         }
     }
 
     fn push_texts(&mut self, rows: &AggregateRows<'_>, groups: &[u32], texts: &Texts) {
         let prefetches = is_beyond_cache(&self.slots);
+        let may_share = self.charged_bytes > 2 * SHARED_BYTES_MAX
+            && matches!(texts, Texts::Coded { dictionary, .. } if dictionary.memory_bytes() <= SHARED_BYTES_MAX);
         for (row, group) in groups.iter().enumerate() {
             if prefetches && let Some(later) = groups.get(row + ROWS_AHEAD) {
                 prefetch_at(&self.slots, *later as usize);
@@ -132,7 +186,7 @@ impl TextStates {
                 }
             }
             if *group != NO_GROUP {
-                self.offer(*group as usize, rows.number(row), || texts[row].as_bytes());
+                self.offer(*group as usize, rows.number(row), may_share, || texts[row].as_bytes());
             }
         }
     }
@@ -150,7 +204,7 @@ impl TextStates {
             }
             _ => return None,
         };
-        self.offer(group, row, || text);
+        self.offer(group, row, false, || text);
         Some(bytes)
     }
 
@@ -163,7 +217,8 @@ impl TextStates {
             self.write(group, &mut state);
             self.general.absorb(group, &mut &state[..]).expect("strings are written as valid states");
         }
-        (self.slots, self.bytes, self.is_general) = (Vec::new(), Vec::new(), true);
+        (self.slots, self.bytes, self.shared) = Default::default();
+        self.is_general = true;
         &mut *self.general
     }
 }
@@ -254,12 +309,12 @@ impl AnyStates for TextStates {
         self.garbage_bytes += std::mem::replace(&mut self.slots[group], TextSlot::FREE).capacity();
         if self.slots.len() == 1 {
             self.bytes.clear();
-            self.garbage_bytes = 0;
+            (self.charged_bytes, self.garbage_bytes) = (0, 0);
         }
     }
 
     fn memory_bytes(&self) -> usize {
-        if self.is_general { self.general.memory_bytes() } else { size_of_val(&*self.slots) + self.bytes.len() }
+        if self.is_general { self.general.memory_bytes() } else { size_of_val(&*self.slots) + self.charged_bytes }
     }
 }
 
@@ -327,6 +382,28 @@ mod tests {
                 (seen, merged.absorb(0, &damaged).is_ok(), outcome(&merged, 0).0)
             });
             prop_assert_eq!(ours, theirs);
+        }
+    }
+
+    #[test]
+    fn shared_texts_match_copied_texts() {
+        let ([mut shared, _], [mut copied, _]) = (both(4_000), both(4_000));
+        // Together the dictionaries exceed the limit on shared strings. Every fourth block has none.
+        for block in 0..16 {
+            let text = |code: u32| format!("é{}", code * (1 + block / 2)).repeat(code as usize % 41);
+            let groups = Vec::from_iter((0..3_000).map(|row| (block * 3_000 + row) * 7_919 % 4_000));
+            let codes = (0..3_000).map(|row| row * (block + 1) % 499).collect();
+            let coded = Texts::Coded { dictionary: std::sync::Arc::new((0..499).map(text).collect()), codes };
+            let plain: Texts = coded.iter().collect();
+            for (all, texts) in [(&mut shared, if block % 4 == 3 { &plain } else { &coded }), (&mut copied, &plain)] {
+                let states =
+                    (0..3_000).map(|row| if row % 9 == 0 { RowState::Null } else { RowState::Valid }).collect();
+                let (first_row, column) = (u64::from(block) * 3_000, Column::String(texts.clone()));
+                let values = Values { first_row, column, states, errors: Vec::new() };
+                all.push(&Block::default(), &[&values], Some(&groups), None);
+            }
+            assert_eq!(shared.memory_bytes(), copied.memory_bytes());
+            (0..4_000).for_each(|group| assert_eq!(outcome(&shared, group), outcome(&copied, group)));
         }
     }
 
