@@ -321,7 +321,7 @@ impl Extreme {
     }
 }
 
-pub(crate) fn bounded_cells<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<InputCell>, D::Error> {
+fn bounded_cells<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<InputCell>, D::Error> {
     bounded::<_, _, INPUTS_MAX>(d)
 }
 

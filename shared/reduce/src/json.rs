@@ -42,6 +42,21 @@ pub(super) fn cell_json(cell: &InputCell) -> Value {
     }
 }
 
+/// Appends the text of [`cell_json`], without allocating for a number or a string.
+pub(super) fn write_cell_json(out: &mut Vec<u8>, cell: &InputCell) -> Option<()> {
+    match cell {
+        InputCell::Int(x) => serde_json::to_writer(out, x).ok(),
+        InputCell::String(x) => serde_json::to_writer(out, x).ok(),
+        InputCell::Decimal(x) => {
+            out.push(b'"');
+            x.write(out);
+            out.push(b'"');
+            Some(())
+        }
+        _ => serde_json::to_writer(out, &cell_json(cell)).ok(),
+    }
+}
+
 /// Converts a float to the shortest JSON number that round-trips. An infinity or NaN becomes a JSON string with its
 /// name.
 pub(super) fn float_json(x: f64) -> Value {

@@ -139,9 +139,14 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     /// are invalid.
     fn absorb(&self, state: &mut Self::State, bytes: &mut &[u8]) -> Option<()>;
     fn result(&self, state: &Self::State, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
-    /// A fast path for [`Self::result`]: returns an int or decimal result as its unscaled integer and its scale, if the
-    /// state already holds it in that form.
+    /// A fast path for [`Self::result`]: returns an int, date, timestamp or decimal as its unscaled integer and its
+    /// scale, if the state already holds it in that form.
     fn short_result(&self, _state: &Self::State, _reduction: &Reduction) -> Option<(i64, u8)> {
+        None
+    }
+    /// A fast path for [`Self::result`]: appends a string or JSON result to `out`. After `None`, the caller discards
+    /// what was appended.
+    fn text_result(&self, _state: &Self::State, _out: &mut Vec<u8>) -> Option<()> {
         None
     }
     /// Prefetches the state's heap data.
@@ -257,9 +262,7 @@ impl AggregatorKind {
             }
             Self::Edge { last } => new_states(ranked::EdgeAggregator { last }),
             Self::Bound { highest, ty } => new_states(ranked::BoundAggregator { highest, ty }),
-            Self::Ranked { highest, rows } => {
-                new_states(ranked::RankedAggregator { highest, rows, inputs: inputs.into() })
-            }
+            Self::Ranked { highest, rows } => new_states(ranked::RankedAggregator::new(highest, rows, inputs)),
         }
     }
 }
@@ -377,6 +380,12 @@ impl Accumulators {
     pub(super) fn short_result(&self, group: usize, index: usize) -> Option<(i64, u8)> {
         let (aggregator, reduction) = &self.results[index];
         self.aggregators[*aggregator].2.short_result(group, reduction)
+    }
+
+    /// Appends a group's result to `out`, if the fast path [`Aggregator::text_result`] applies.
+    #[inline]
+    pub(super) fn text_result(&self, group: usize, index: usize, out: &mut Vec<u8>) -> Option<()> {
+        self.aggregators[self.results[index].0].2.text_result(group, out)
     }
 
     pub(super) fn result(&self, group: usize, index: usize) -> Result<AggregateResult, ReduceError> {

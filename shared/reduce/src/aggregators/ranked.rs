@@ -6,14 +6,13 @@ use crate::ReduceError;
 use crate::cells::{put_cells, skip_cell, take_cell};
 use crate::encoding::{SIGN, from_ordered_bits, ordered_bits, put, put_count, put_int, take, take_count, take_int};
 use crate::extremes::InputCell;
-use crate::json::cell_json;
+use crate::json::write_cell_json;
 use crate::limits::INPUTS_MAX;
 use crate::prefetch::prefetch;
 use quipu_kernel::{decimal, math};
 use quipu_spec::block::Column;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Reduction, Scalar};
-use serde::{Deserialize, Serialize, Serializer};
 use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -117,7 +116,8 @@ impl Aggregator for BoundAggregator {
     }
 
     fn short_result(&self, state: &Option<i64>, _: &Reduction) -> Option<(i64, u8)> {
-        (self.ty == ColumnType::Int).then_some((self.directed((*state)?), 0))
+        let is_int = matches!(self.ty, ColumnType::Int | ColumnType::Date | ColumnType::Timestamp);
+        is_int.then_some((self.directed((*state)?), 0))
     }
 
     fn result(&self, state: &Option<i64>, _: &Reduction) -> Result<AggregateResult, ReduceError> {
@@ -155,9 +155,10 @@ fn order(a: &InputCell, b: &InputCell) -> Ordering {
 /// The aggregator of `top` and `bottom`. If `rows` is `None`, its result is only the highest or lowest value.
 #[derive(Clone, Debug)]
 pub(super) struct RankedAggregator {
-    pub(super) highest: bool,
-    pub(super) rows: Option<u32>,
-    pub(super) inputs: Arc<[String]>,
+    highest: bool,
+    rows: Option<u32>,
+    /// The name of each input as a JSON key, with its colon and the comma before it.
+    labels: Arc<[String]>,
 }
 
 /// A row's encoded input cells are stored inline, without a heap allocation, up to this many bytes.
@@ -170,9 +171,6 @@ struct RankedRow {
     /// The row's input cells, encoded as they are in a partial.
     inputs: SmallVec<[u8; INLINE_BYTES]>,
 }
-
-#[derive(Deserialize)]
-struct RowInputs(#[serde(deserialize_with = "crate::extremes::bounded_cells")] Vec<InputCell>);
 
 impl RankedRow {
     fn heap_bytes(&self) -> usize {
@@ -211,6 +209,13 @@ impl Threshold {
 }
 
 impl RankedAggregator {
+    pub(super) fn new(highest: bool, rows: Option<u32>, inputs: &[String]) -> Self {
+        let label = |(index, name): (usize, &String)| {
+            format!("{}{}:", if index > 0 { "," } else { "" }, serde_json::Value::from(name.as_str()))
+        };
+        Self { highest, rows, labels: inputs.iter().enumerate().map(label).collect() }
+    }
+
     fn rows_max(&self) -> usize {
         self.rows.unwrap_or(1) as usize
     }
@@ -246,22 +251,6 @@ impl RankedAggregator {
         }
         state.rows.insert(index, ranked);
         state.worst = state.rows.get(self.rows_max() - 1).map_or(Threshold::None, |worst| Threshold::new(&worst.value));
-    }
-}
-
-/// A row of the result of `top` or `bottom`.
-#[derive(Serialize)]
-struct RowJson<'a> {
-    value: serde_json::Value,
-    row: u64,
-    inputs: NamedCells<'a>,
-}
-
-struct NamedCells<'a>(&'a [String], Vec<InputCell>);
-
-impl Serialize for NamedCells<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().zip(self.1.iter().map(cell_json)))
     }
 }
 
@@ -354,12 +343,33 @@ impl Aggregator for RankedAggregator {
         if self.rows.is_none() {
             return Ok(result_of(state.rows.front().map(|best| &best.value)));
         }
-        let json = |ranked: &RankedRow| {
-            let RowInputs(cells) = take(&mut &ranked.inputs[..]).ok_or(ReduceError::DAMAGED)?;
-            Ok(RowJson { value: cell_json(&ranked.value), row: ranked.row, inputs: NamedCells(&self.inputs, cells) })
-        };
-        let rows = state.rows.iter().map(json).collect::<Result<Vec<_>, ReduceError>>()?;
-        serde_json::to_string(&rows).map(AggregateResult::Json).map_err(|_| ReduceError::DAMAGED)
+        let mut json = Vec::new();
+        self.text_result(state, &mut json).ok_or(ReduceError::DAMAGED)?;
+        String::from_utf8(json).map(AggregateResult::Json).map_err(|_| ReduceError::DAMAGED)
+    }
+
+    fn text_result(&self, state: &RankedRows, out: &mut Vec<u8>) -> Option<()> {
+        self.rows?;
+        out.push(b'[');
+        for (rank, ranked) in state.rows.iter().enumerate() {
+            out.extend((rank > 0).then_some(b','));
+            out.extend_from_slice(br#"{"value":"#);
+            write_cell_json(out, &ranked.value)?;
+            out.extend_from_slice(br#","row":"#);
+            serde_json::to_writer(&mut *out, &ranked.row).ok()?;
+            out.extend_from_slice(br#","inputs":{"#);
+            let mut cells = &ranked.inputs[..];
+            for index in 0..take_count(&mut cells).filter(|cells| *cells <= INPUTS_MAX as u64)? {
+                let cell = take_cell(&mut cells)?;
+                if let Some(label) = self.labels.get(index as usize) {
+                    out.extend_from_slice(label.as_bytes());
+                    write_cell_json(out, &cell)?;
+                }
+            }
+            out.extend_from_slice(b"}}");
+        }
+        out.push(b']');
+        Some(())
     }
 
     fn prefetch_heap(state: &RankedRows) {

@@ -22,6 +22,7 @@ pub(super) trait AnyStates: Debug + Send + Sync {
     fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()>;
     fn result(&self, group: usize, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
     fn short_result(&self, group: usize, reduction: &Reduction) -> Option<(i64, u8)>;
+    fn text_result(&self, group: usize, out: &mut Vec<u8>) -> Option<()>;
     fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed;
     fn reset(&mut self, group: usize);
     fn memory_bytes(&self) -> usize;
@@ -287,6 +288,10 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
             return None;
         }
         self.aggregator.short_result(self.states.get(group)?, reduction)
+    }
+
+    fn text_result(&self, group: usize, out: &mut Vec<u8>) -> Option<()> {
+        self.aggregator.text_result(self.states.get(group)?, out)
     }
 
     fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {

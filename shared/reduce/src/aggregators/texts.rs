@@ -297,6 +297,10 @@ impl AnyStates for TextStates {
         None
     }
 
+    fn text_result(&self, group: usize, out: &mut Vec<u8>) -> Option<()> {
+        self.slots.get(group).filter(|slot| !slot.is_free()).map(|slot| out.extend_from_slice(self.text(*slot)))
+    }
+
     fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
         // These aggregators start every pass with an empty state.
         self.general.write_next_pass(group, out)

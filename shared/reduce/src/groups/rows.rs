@@ -8,7 +8,7 @@ use crate::aggregators::{Accumulators, AggregateResult};
 use parking_lot::Mutex;
 use quipu_kernel::decimal::with_places;
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
+use quipu_spec::block::{Block, Column, Decimals, RowState, Texts, Values};
 use quipu_spec::job::{ColumnType, ResultEstimates, Scalar};
 use quipu_table::render::{
     ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, RowRenderer, RowText, columnar_header,
@@ -23,6 +23,8 @@ const CAPACITY_BYTES: usize = 1024 * 1024;
 const ROW_GROUP_BYTES: u64 = 32 << 20;
 /// Result strings are counted against the memory limit in batches of at least this many bytes.
 const COUNTED_BYTES_MIN: usize = 64 << 10;
+/// A [`TextBatch`] ends at this size, so that it stays in the L1 cache.
+const TEXT_BATCH_BYTES: usize = 8 << 10;
 
 /// Renders the groups in sorted runs as result rows, in the job's output format.
 pub(super) struct GroupRows<'a> {
@@ -179,25 +181,35 @@ impl<'a> GroupRows<'a> {
         groups: RangeGroups<'_, '_>,
         held: &mut usize,
     ) -> Result<Option<Vec<ColumnBuilder>>, ReduceError> {
+        use ColumnType::{Date, Decimal, Int, Timestamp};
         let (mut columns, mut states, mut text_bytes) = (self.builders(), self.plan.accumulators(1), 0);
-        let (mut estimates, mut text) = (ResultEstimates::default(), Vec::new());
+        let (mut estimates, mut batches) = (ResultEstimates::default(), vec![TextBatch::default(); columns.len()]);
         for entries in groups.take(BLOCK_ROWS as usize) {
             super::merge_entries(&mut states, entries)?;
             let mut key = entries[0].key;
             for (index, (column, (_, ty))) in columns.iter_mut().zip(&self.types).enumerate() {
                 let result = index.checked_sub(self.plan.keys.len());
-                if let (None, Column::String(texts)) = (result, &mut column.column)
-                    && take_text(&mut key, &mut text).is_some()
-                {
-                    texts.push(str::from_utf8(&text).map_err(|_| ReduceError::DAMAGED)?);
-                    column.nulls.push(false);
-                    text_bytes += text.len();
-                    text.clear();
-                    continue;
+                if let Column::String(texts) = &mut column.column {
+                    let batch = &mut batches[index];
+                    let len = batch.push_with(|out| match result {
+                        None => take_text(&mut key, out),
+                        Some(result) => states.text_result(0, result, out),
+                    });
+                    if len.is_none() || batch.bytes.len() >= TEXT_BATCH_BYTES {
+                        batch.move_to(texts)?;
+                    }
+                    if let Some(len) = len {
+                        column.nulls.push(false);
+                        text_bytes += len;
+                        if result.is_some() && text_bytes >= COUNTED_BYTES_MIN {
+                            self.hold(held, std::mem::take(&mut text_bytes))?;
+                        }
+                        continue;
+                    }
                 }
                 let short = match (result, ty) {
-                    (None, ColumnType::Int) => take_int(&mut key).map(|int| (int, 0)),
-                    (Some(result), ColumnType::Int | ColumnType::Decimal(Some(_))) => states.short_result(0, result),
+                    (None, Int | Date | Timestamp) => take_int(&mut key).map(|int| (int, 0)),
+                    (Some(result), Int | Date | Timestamp | Decimal(Some(_))) => states.short_result(0, result),
                     _ => None,
                 };
                 if short.is_some_and(|(units, scale)| column.push_short(units, scale, *ty)) {
@@ -208,7 +220,7 @@ impl<'a> GroupRows<'a> {
                     Some(result) => match (self.result(&states, result, &mut estimates)?, ty) {
                         // Give the decimal the scale of its column, because a sum of no decimals has no scale of its
                         // own.
-                        (AggregateResult::Scalar(Scalar::Decimal(x)), ColumnType::Decimal(Some(places))) => {
+                        (AggregateResult::Scalar(Scalar::Decimal(x)), Decimal(Some(places))) => {
                             Scalar::Decimal(with_places(x, *places).unwrap_or(x))
                         }
                         (AggregateResult::Scalar(value), _) => value,
@@ -223,6 +235,11 @@ impl<'a> GroupRows<'a> {
                     }
                 }
                 column.push(value);
+            }
+        }
+        for (column, batch) in columns.iter_mut().zip(&mut batches) {
+            if let Column::String(texts) = &mut column.column {
+                batch.move_to(texts)?;
             }
         }
         self.hold(held, text_bytes)?;
@@ -272,6 +289,37 @@ pub fn column_of_values(ty: ColumnType, values: &mut dyn Iterator<Item = Scalar>
     (built.column, built.nulls.contains(&true).then_some(built.nulls))
 }
 
+/// Strings that are not yet validated. Validating each one as it is written would stall on its stores.
+#[derive(Clone, Default)]
+struct TextBatch {
+    bytes: Vec<u8>,
+    spans: Vec<(usize, usize)>,
+}
+
+impl TextBatch {
+    /// Adds the string that `write` appends, and returns its length. Adds nothing if `write` returns `None`.
+    #[inline(always)]
+    fn push_with(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Option<()>) -> Option<usize> {
+        let start = self.bytes.len();
+        if write(&mut self.bytes).is_none() {
+            self.bytes.truncate(start);
+            return None;
+        }
+        self.spans.push((start, self.bytes.len()));
+        Some(self.bytes.len() - start)
+    }
+
+    fn move_to(&mut self, texts: &mut Texts) -> Result<(), ReduceError> {
+        let are_whole = |text: &&str| self.spans.iter().all(|(start, _)| text.is_char_boundary(*start));
+        let text = str::from_utf8(&self.bytes).ok().filter(are_whole).ok_or(ReduceError::DAMAGED)?;
+        texts.plain().extend_from_spans(text, &self.spans);
+        self.bytes.clear();
+        self.bytes.shrink_to(4 * TEXT_BATCH_BYTES);
+        self.spans.clear();
+        Ok(())
+    }
+}
+
 /// A result column under construction.
 struct ColumnBuilder {
     column: Column,
@@ -296,7 +344,7 @@ impl ColumnBuilder {
     #[inline(always)]
     fn push_short(&mut self, value: i64, own: u8, ty: ColumnType) -> bool {
         match &mut self.column {
-            Column::Int(all) => all.push(value),
+            Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => all.push(value),
             Column::Decimal(Decimals::Scaled { units, scale })
                 if *scale == own && ty == ColumnType::Decimal(Some(own)) =>
             {

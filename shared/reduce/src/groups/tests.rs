@@ -2,6 +2,9 @@
 
 use super::keys::{PREFIX_BYTES, append_short, prefix, read_key, write_key};
 use super::{GroupPlan, GroupReducers, KeyColumn, RunFile, RunStorage};
+use crate::aggregators::AggregateResult;
+use crate::extremes::input_cell;
+use crate::json::{cell_json, row_json};
 use crate::{JobReducers, NamedResult, ReduceError, ReducerSet, parse_reductions, reduction_name};
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 use quipu_spec::block::{Block, Column, RowState, Texts, Values};
@@ -593,5 +596,62 @@ fn scattered_entries_match_entries_written_in_key_order() {
             super::write_entry(&mut expected, groups.table.key(group), &states);
         }
         assert!(run == expected, "{reductions}");
+    }
+}
+
+#[test]
+fn result_columns_match_the_scalar_results() {
+    let times = |ty: ColumnType, time: fn(i64) -> Scalar| {
+        let plan = GroupPlan { keys: vec![("k".into(), ty)], ..plan(ty, &parse_reductions("min,max,last").unwrap()) };
+        let value = |n: i64| if n % 10 == 3 { Scalar::Empty } else { time(n * 99 - 2_000) };
+        partial_in_order(&plan, &[(0..200).map(|row| [row % 50, row + 1].map(value)).collect()], &[0], true)
+    };
+    let (dates, timestamps) = (times(ColumnType::Date, Scalar::Date), times(ColumnType::Timestamp, Scalar::Timestamp));
+    for groups in [text_groups("min,max,last"), dates, timestamps] {
+        let mut order = groups.table.sorted();
+        let mut compare = |block: Block| {
+            for (row, group) in (0..block.len).zip(&mut order) {
+                let cell = |column| Scalar::from(input_cell(&block, column, row));
+                assert_eq!(Some(cell(0)), read_key(&mut groups.table.key(group), groups.plan.keys[0].1));
+                for at in 0..3 {
+                    assert!(
+                        matches!(groups.states.result(group, at), Ok(AggregateResult::Scalar(x)) if x == cell(at + 1))
+                    );
+                }
+            }
+            Ok(())
+        };
+        groups.for_each_block(u64::MAX, &mut compare).unwrap();
+        assert_eq!(order.next(), None);
+    }
+}
+
+#[test]
+fn character_split_between_two_keys_is_refused() {
+    let (mut run, plan) = (Vec::new(), text_groups("count").plan);
+    super::write_entry(&mut run, &[b'a', 0xc4, 0], &[1]);
+    super::write_entry(&mut run, &[0xaa, 0], &[1]);
+    let groups = GroupReducers::from_runs(plan, vec![super::SortedRun::new(run.into()).unwrap()]);
+    assert_eq!(groups.finish(u64::MAX), Err(ReduceError::DAMAGED));
+}
+
+proptest! {
+    #[test]
+    fn ranked_rows_match_serde_json(text in proptest::option::of("(?s).{0,9}"), name in ".{0,4}", int in any::<i64>()) {
+        for (ty, value) in [
+            (ColumnType::Int, Scalar::Int(int)),
+            (ColumnType::Float, Scalar::Float(int as f64 / (int % 4) as f64)),
+            (ColumnType::Date, Scalar::Date(int % 50_000)),
+            (ColumnType::Decimal(Some(2)), Scalar::Decimal(quipu_spec::decimal::Decimal::new(int.into(), 2).unwrap())),
+        ] {
+            let (keys, inputs) = (vec![("k".into(), ColumnType::String)], vec![name.clone(), "price".into()]);
+            let plan = GroupPlan { keys, inputs, ..plan(ty, &[Reduction::Top { rows: 2 }]) };
+            let row = [text.clone().map_or(Scalar::Empty, Scalar::String), value];
+            let line = partial_in_order(&plan, &[vec![row.clone(); 3]], &[0], true).finish(u64::MAX).unwrap();
+            let cells = row.map(Into::into);
+            let rows = [0, 1].map(|at| row_json(cell_json(&cells[1]), at, &plan.inputs, &cells));
+            let line: serde_json::Value = serde_json::from_slice(&line).unwrap();
+            prop_assert_eq!(&line[&plan.results[0].name], &serde_json::to_string(&rows).unwrap());
+        }
     }
 }
