@@ -46,7 +46,15 @@ pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
 #[inline(always)]
 pub(super) fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     bytes.split_off_first().filter(|tag| **tag == STRING)?;
-    take_slice(bytes).filter(|text| text.is_ascii() || str::from_utf8(text).is_ok())
+    take_slice(bytes).filter(|text| is_ascii(text) || str::from_utf8(text).is_ok())
+}
+
+/// Like `<[u8]>::is_ascii`, but the last word overlaps the one before it, which avoids a loop over the remaining bytes.
+#[inline(always)]
+fn is_ascii(text: &[u8]) -> bool {
+    let Some(last) = text.last_chunk() else { return text.is_ascii() };
+    let bits = text.as_chunks().0.iter().fold(u128::from_ne_bytes(*last), |all, word| all | u128::from_ne_bytes(*word));
+    bits & u128::from_ne_bytes([0x80; 16]) == 0
 }
 
 /// Appends the list of a row's cells in the first `columns` columns of a block.
@@ -98,6 +106,13 @@ mod tests {
     use super::*;
     use crate::extremes::input_cell;
     use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
+
+    #[test]
+    fn non_ascii_byte_is_found_at_any_offset() {
+        for (len, at) in (0..70).flat_map(|len| (0..=len).map(move |at| (len, at))) {
+            assert_eq!(is_ascii(&Vec::from_iter((0..len).map(|own| 0x7f + u8::from(own == at)))), at == len);
+        }
+    }
 
     proptest! {
         #[test]

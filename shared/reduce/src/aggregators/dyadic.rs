@@ -127,6 +127,12 @@ pub(super) struct ExactSum {
 }
 
 impl ExactSum {
+    /// Resets each field. Assigning the default would copy it from the stack, with loads that stall on its stores.
+    #[inline(always)]
+    pub(super) fn clear(&mut self) {
+        (self.units, self.exponent, self.special, self.long) = (0, 0, 0, None);
+    }
+
     #[inline(always)]
     pub(super) fn add(&mut self, x: Numeric) {
         match term(x) {

@@ -80,6 +80,12 @@ impl Aggregator for SumAggregator {
         is_added
     }
 
+    #[inline(always)]
+    fn clear((count, sum): &mut Self::State) {
+        *count = 0;
+        sum.clear();
+    }
+
     fn write(&self, (count, sum): &Self::State, out: &mut Vec<u8>) {
         put_count(out, *count);
         sum.write(out);

@@ -5,8 +5,10 @@
 use super::keys::{PREFIX_BYTES, prefix};
 use crate::ReduceError;
 use crate::encoding::{put_slice, take_slice};
+use crate::prefetch::prefetch_at;
 use crate::radix::sorted_indexes;
 use bytes::Bytes;
+use quipu_kernel::prefetch::LINE_BYTES;
 use std::any::Any;
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -26,6 +28,8 @@ const RANGE_SPANS: usize = 256;
 const RANGE_BYTES: usize = 2 << 20;
 /// The number of groups that are merged on trial, to predict how much a merge of runs would save.
 const SAMPLED_GROUPS: usize = 17;
+/// The prefetch distance within a run.
+const BYTES_AHEAD: usize = 1 << 10;
 const THREADS_MAX: usize = 8;
 /// A safety factor for the memory of a key range's output, which can be much larger than estimated, for example when
 /// results are JSON lists.
@@ -70,6 +74,9 @@ impl<'a> RunEntry<'a> {
     #[inline(always)]
     fn take(bytes: &mut &'a [u8]) -> Option<Self> {
         let all = *bytes;
+        // An entry's offset depends on the entry before it, so their cache misses would not overlap.
+        prefetch_at(all, BYTES_AHEAD);
+        prefetch_at(all, BYTES_AHEAD + LINE_BYTES);
         let key = take_slice(bytes)?;
         let prefix = prefix(&all[all.len() - bytes.len() - key.len()..], key.len());
         Some(Self { prefix, key, states: take_slice(bytes)? })
