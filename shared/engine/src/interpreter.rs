@@ -4,6 +4,7 @@
 //! Setup takes a few microseconds, so it pays off from a handful of rows. The loops are in [`super::lanes`].
 
 use super::lanes::{self, Lanes, RowChecks};
+use super::sets::{Execution, IntSet, executions};
 use super::wide::WideRegisters;
 use quipu_ir::{Operation, RegisterType, TypedFormula};
 use quipu_kernel::columns::make_canonical;
@@ -23,9 +24,11 @@ pub(crate) struct RegisterProgram {
     registers: usize,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct RegisterStep {
     operation: Operation,
+    /// If present, the step looks up its first operand in this set instead.
+    set: Option<Box<IntSet>>,
     operands: [StepOperand; 3],
     target: usize,
 }
@@ -62,10 +65,11 @@ impl RegisterProgram {
     /// Builds a program. Returns `None` if it would need too many registers.
     pub(crate) fn new(formula: &TypedFormula) -> Option<Self> {
         let instructions = formula.instructions();
+        let executions = executions(formula);
         // For each register of the formula, the last instruction that reads it; the result is read at the end.
         let mut last_use = vec![0; instructions.len()];
         for (index, instruction) in instructions.iter().enumerate() {
-            let (operands, n) = instruction.operation.operands();
+            let (operands, n) = executions[index].operands(instruction.operation);
             for operand in &operands[..n] {
                 last_use[*operand as usize] = index;
             }
@@ -76,11 +80,12 @@ impl RegisterProgram {
         let mut locations = Vec::with_capacity(instructions.len());
         let mut steps = Vec::new();
         let (mut free, mut registers) = (Vec::new(), 0);
-        for (index, instruction) in instructions.iter().enumerate() {
+        for (index, (instruction, execution)) in instructions.iter().zip(executions).enumerate() {
             let operation = instruction.operation;
             let location = match operation {
                 Operation::Input(input) => StepOperand::Input(input as usize),
                 Operation::Constant(bits) => StepOperand::Constant(bits),
+                _ if matches!(execution, Execution::Skipped) => StepOperand::Constant(0),
                 _ => {
                     // Allocate the target register before freeing the operands' registers. The target must differ from
                     // them, because the step reads the operands while it writes the target.
@@ -88,12 +93,13 @@ impl RegisterProgram {
                         registers += 1;
                         registers - 1
                     });
-                    let (operands, n) = operation.operands();
+                    let (operands, n) = execution.operands(operation);
                     let mut at = [StepOperand::Constant(0); 3];
                     for (at, operand) in at.iter_mut().zip(&operands[..n]) {
                         *at = locations[*operand as usize];
                     }
-                    steps.push(RegisterStep { operation, operands: at, target });
+                    let set = if let Execution::Lookup(_, set) = execution { Some(Box::new(set)) } else { None };
+                    steps.push(RegisterStep { operation, set, operands: at, target });
                     for operand in &operands[..n] {
                         if last_use[*operand as usize] == index
                             && let StepOperand::Register(register) = locations[*operand as usize]
@@ -115,6 +121,15 @@ impl RegisterProgram {
         let result = |result: &u32| (locations[*result as usize], formula.type_of(*result) == RegisterType::Float);
         let results = formula.results().iter().map(result).collect();
         (registers <= REGISTERS_MAX).then_some(Self { steps, results, registers })
+    }
+
+    /// Returns whether lookups make the program faster than compiled code, which compares with every member of a set.
+    pub(super) fn outruns_jit(&self) -> bool {
+        /// The time of a lookup and of another step, in compiled comparisons.
+        const LOOKUP_COST: usize = 40;
+        const STEP_COST: usize = 8;
+        let members: usize = self.steps.iter().flat_map(|step| &step.set).map(|set| set.members).sum();
+        members > self.steps.iter().map(|step| if step.set.is_some() { LOOKUP_COST } else { STEP_COST }).sum()
     }
 
     /// Runs the program, and writes each result to one slice of `outs`. The length of those slices is the number of
@@ -155,14 +170,18 @@ impl RegisterProgram {
                     StepOperand::Constant(bits) => Lanes::All(bits),
                     StepOperand::Register(register) => Lanes::Each(&values[register].0[..rows.len()]),
                 });
-                any |= match step.operation {
-                    Operation::Unary(operation, _) => lanes::unary(operation, a, to, checks.again()),
-                    Operation::Binary(operation, ..) => lanes::binary(operation, a, b, to, checks.again()),
-                    Operation::Select(..) => {
+                any |= match (&step.set, step.operation) {
+                    (Some(set), _) => {
+                        set.contains(a, to);
+                        false
+                    }
+                    (None, Operation::Unary(operation, _)) => lanes::unary(operation, a, to, checks.again()),
+                    (None, Operation::Binary(operation, ..)) => lanes::binary(operation, a, b, to, checks.again()),
+                    (None, Operation::Select(..)) => {
                         lanes::select(a, b, c, to);
                         false
                     }
-                    Operation::Input(_) | Operation::Constant(_) => false,
+                    (None, Operation::Input(_) | Operation::Constant(_)) => false,
                 };
                 std::mem::swap(&mut values[step.target], spare);
             }

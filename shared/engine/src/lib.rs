@@ -32,6 +32,7 @@ mod plan;
 mod ranges;
 mod results;
 mod row;
+mod sets;
 mod slices;
 pub mod source;
 #[cfg(test)]

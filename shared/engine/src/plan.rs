@@ -381,9 +381,14 @@ impl Plan {
         EvalTier::Interpreter
     }
 
-    /// Returns the JIT tier if the formula compiles on this machine, and the interpreter otherwise.
+    /// Returns the JIT tier if the formula compiles on this machine and gains from it, and the interpreter otherwise.
     #[cfg(feature = "jit")]
     fn jit_or_interpreter(&self) -> EvalTier {
+        if let (TierChoice::Auto, Some(Interpreted::Bits(program))) = (self.choice, &self.interpreter)
+            && program.outruns_jit()
+        {
+            return EvalTier::Interpreter;
+        }
         if self.compiled(false).is_some() { EvalTier::Jit } else { EvalTier::Interpreter }
     }
 

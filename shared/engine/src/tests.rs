@@ -604,3 +604,30 @@ fn computed_constant_patterns_match_the_tree_evaluator() {
         Case::new(text, &[], &[TierChoice::Interpreter]).check(&block(300, true), None, OnError::Null);
     }
 }
+
+#[test]
+fn long_lists_match_the_tree_evaluator() {
+    let list = |step: i64| Vec::from_iter((-20..40).map(|index| (index * step).to_string())).join(", ");
+    let (threes, sevens) = (list(3), list(7));
+    for text in [
+        format!("j in ({threes}, 3, 9223372036854775807)"),
+        format!("i * j not in ({threes}) && i * j != 5"),
+        format!("i in ({threes}, j, {sevens}) || j == 1"),
+        format!("int(i in ({threes})) + int(i in ({threes}, {sevens})) + int(3 == i)"),
+        format!("if(j in ({sevens}), i / j, null)"),
+        format!("price in ({threes})"),
+    ] {
+        let case = Case::new(&text, &[], &[TierChoice::Interpreter]);
+        for small in [false, true] {
+            case.check(&block(1100, small), None, OnError::Null);
+        }
+    }
+}
+
+#[test]
+fn long_list_is_not_compiled() {
+    let list = Vec::from_iter((-100..100).map(|int| int.to_string())).join(", ");
+    let text = format!("j in ({list})");
+    let case = Case::new(&text, &[], &[TierChoice::Auto]);
+    assert_eq!(case.plans[0].1.long_run_tier(), quipu_spec::evaluation::EvalTier::Interpreter);
+}
