@@ -3,7 +3,7 @@
 use super::{Engine, Plan};
 use quipu_formula::{Definitions, Evaluator, Formula, FormulaLimits};
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Block, Column, RowError, RowState, Texts, Values};
+use quipu_spec::block::{Block, Column, RowError, RowState, TextList, Texts, Values};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
 use quipu_spec::decimal::{Decimal, POWERS_OF_TEN};
 use quipu_spec::error::Code;
@@ -630,4 +630,44 @@ fn long_list_is_not_compiled() {
     let text = format!("j in ({list})");
     let case = Case::new(&text, &[], &[TierChoice::Auto]);
     assert_eq!(case.plans[0].1.long_run_tier(), quipu_spec::evaluation::EvalTier::Interpreter);
+}
+
+#[test]
+fn results_for_dictionary_entries_follow_the_dictionary() {
+    let dictionaries = [0..2, 3..5, 0..1, 0..7].map(|entries| Arc::new(TEXTS[entries].iter().collect::<TextList>()));
+    let mut block = block(200, true);
+    for text in [
+        r#"land ilike "%E%""#,
+        r#"if(b, upper(land) + "é", land)"#,
+        "str::substring(land, 1)",
+        "repeat(land, 2)",
+        r#"like("de", lower(land))"#,
+        "lower(land) + upper(land)",
+    ] {
+        let case = Case::new(text, &[], &[TierChoice::Interpreter]);
+        let (choice, plan) = &case.plans[0];
+        let (mut engine, mut values) = (Engine::new(plan), Values::default());
+        for (shift, index) in [0, 0, 1, 1, 2, 0, 3, 3, 0].into_iter().enumerate() {
+            let dictionary = Arc::clone(&dictionaries[index]);
+            let codes = (0..block.len).map(|row| ((row + shift) % dictionary.len()) as u32).collect();
+            block.columns[10] = Column::String(Texts::Coded { dictionary, codes });
+            engine.evaluate(&block, None, OnError::Null, &mut values);
+            assert_same(text, *choice, &values, &plan.evaluator().evaluate_where(&block, None, OnError::Null));
+        }
+    }
+}
+
+#[test]
+fn results_for_dictionary_entries_are_computed_once() {
+    let case = Case::new(r#"lower(land) + lower("X")"#, &[], &[TierChoice::Interpreter]);
+    let (mut engine, mut block) = (Engine::new(&case.plans[0].1), block(200, true));
+    block.columns[10] =
+        Column::String(Texts::Coded { dictionary: Arc::new(TEXTS.iter().collect()), codes: vec![1; 200] });
+    let mut dictionary = || {
+        let mut values = Values::default();
+        engine.evaluate(&block, None, OnError::Null, &mut values);
+        let Column::String(Texts::Coded { dictionary, .. }) = values.column else { panic!("the strings are plain") };
+        dictionary
+    };
+    assert!(Arc::ptr_eq(&dictionary(), &dictionary()));
 }

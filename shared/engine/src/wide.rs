@@ -8,7 +8,7 @@ use super::calls::{CHUNK_ROWS, CallContext, skipped_rows};
 use super::interpreter::{REGISTERS_MAX, RegisterProgram, Registers};
 use super::lanes::{self, DecimalLanes, Lanes, RowChecks};
 use super::loops::{CallRows, LoopBuffers, LoopProgram};
-use super::texts::{self, CallArgument, Memo, Target, TextLanes};
+use super::texts::{self, CallArgument, EntryResults, Memo, Target, TextLanes};
 use quipu_ir::{
     BinaryOperation, ExpensiveFunction, Instruction, Operation, Register, RegisterType, TypedFormula, UnaryOperation,
 };
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The maximum number of call sites that one engine memoises.
+/// The maximum number of call sites that one engine memoises by key, and by dictionary entry.
 const MEMOS_MAX: usize = 8;
 
 static NEXT_PROGRAM_ID: AtomicU64 = AtomicU64::new(0);
@@ -60,12 +60,14 @@ pub(super) struct WideRegisters {
     pub(super) loops: LoopBuffers,
     /// The memo of each call site, by program id and instruction index.
     memos: BTreeMap<(u64, usize), Memo>,
+    entries: BTreeMap<(u64, usize), EntryResults>,
 }
 
 impl WideRegisters {
     /// Returns the size in bytes of the last block's strings and of the memos.
     pub(super) fn charged_bytes(&self) -> usize {
-        self.text_bytes + self.memos.values().map(Memo::memory_bytes).sum::<usize>()
+        let entries: usize = self.entries.values().map(EntryResults::memory_bytes).sum();
+        self.text_bytes + entries + self.memos.values().map(Memo::memory_bytes).sum::<usize>()
     }
 }
 
@@ -256,6 +258,7 @@ impl WideProgram {
         target: Target<'_>,
     ) -> Vec<usize> {
         let mut memos = std::mem::take(&mut registers.memos);
+        let mut entries = std::mem::take(&mut registers.entries);
         let limits = registers.calls.text_limits(texts::BLOCK_BYTES_MAX.saturating_sub(registers.text_bytes));
         let bits = |register| self.bits(register, registers, inputs, rows);
         let texts = |register| self.texts(register, registers, inputs);
@@ -263,7 +266,7 @@ impl WideProgram {
             (Operation::Select(condition, yes, no), _, Target::Text(out)) => {
                 texts::select(bits(condition), [yes, no].map(texts), rows.len(), limits, out)
             }
-            (Operation::Binary(BinaryOperation::Call(function), list, taken), RowChecks::Mark(marks), target) => {
+            (Operation::Binary(BinaryOperation::Call(function), list, taken), RowChecks::Mark(marks), mut target) => {
                 let operand = |register: Register| match self.instructions[register as usize].ty {
                     RegisterType::Text => CallArgument::Text(texts(register)),
                     RegisterType::Decimal => CallArgument::Decimal(self.decimals(register, registers, inputs, rows)),
@@ -274,7 +277,16 @@ impl WideProgram {
                 let site = (self.id, index);
                 // Only a formula with strings charges its memos to the memory budget.
                 let is_memoised = self.has_texts && matches!(function, ExpensiveFunction::Body(_));
-                if is_memoised && (memos.len() < MEMOS_MAX || memos.contains_key(&site)) {
+                if self.has_texts
+                    && (entries.len() < MEMOS_MAX || entries.contains_key(&site))
+                    && entries
+                        .entry(site)
+                        .or_default()
+                        .call(function, &arguments, &skipped, limits, &mut target)
+                        .is_some()
+                {
+                    Vec::new()
+                } else if is_memoised && (memos.len() < MEMOS_MAX || memos.contains_key(&site)) {
                     memos.entry(site).or_default().call(function, &arguments, &skipped, limits, target)
                 } else {
                     texts::call(function, &arguments, &skipped, limits, target)
@@ -283,6 +295,7 @@ impl WideProgram {
             _ => unreachable!("the rows of formulas with calls are marked"),
         };
         registers.memos = memos;
+        registers.entries = entries;
         failed
     }
 

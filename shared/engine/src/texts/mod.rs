@@ -3,9 +3,11 @@
 //! If an operation fails or builds a long string, its row is marked as failed, and the tree-walking evaluator computes
 //! that row again. So this module neither reports errors nor counts fuel exactly.
 
+mod entries;
 mod kernels;
 mod memo;
 
+pub(super) use entries::EntryResults;
 pub(super) use memo::Memo;
 
 use super::lanes::{DecimalLanes, Lanes};
