@@ -9,6 +9,7 @@ use crate::profile_hint::hint_at_release;
 use crate::submit_retry::SubmitRetry;
 use crate::waiting::warn_without_workers;
 use crate::{Session, warnings};
+use bytes::Bytes;
 use futures_util::StreamExt;
 use quipu_api::service::{ErrorKind, JobService, JobState, JobView, ServiceError, SubmitRequest};
 use quipu_calc::estimates::estimate_warnings;
@@ -149,6 +150,12 @@ impl Encoder for Copying<'_> {
         self.bytes += bytes.len() as u64;
         self.copy.iter_mut().for_each(|copy| copy.extend_from_slice(bytes));
         self.encoder.iter_mut().try_for_each(|encoder| encoder.push(bytes, out))
+    }
+
+    fn push_shared(&mut self, bytes: Bytes, out: &mut dyn Write) -> io::Result<()> {
+        self.bytes += bytes.len() as u64;
+        self.copy.iter_mut().for_each(|copy| copy.extend_from_slice(&bytes));
+        self.encoder.as_mut().map_or(Ok(()), |encoder| encoder.push_shared(bytes, out))
     }
 
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {

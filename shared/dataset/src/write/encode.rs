@@ -75,19 +75,28 @@ struct Joined<J>(Option<J>);
 
 impl Encoder for Joined<ParquetJoiner> {
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        self.0.as_mut().map_or(Ok(()), |joiner| joiner.push_into(bytes, out)).map_err(|error| {
-            let is_of_input = error.get_ref().is_some_and(|cause| cause.is::<TableError>());
-            if is_of_input { EncodeError::DamagedInput(error.to_string()).into() } else { error }
-        })
+        self.0.as_mut().map_or(Ok(()), |joiner| joiner.push_into(bytes, out)).map_err(blame_input)
+    }
+    fn push_shared(&mut self, bytes: Bytes, out: &mut dyn Write) -> io::Result<()> {
+        self.0.as_mut().map_or(Ok(()), |joiner| joiner.push_shared(bytes, out)).map_err(blame_input)
     }
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
         self.0.take().map_or(Ok(Vec::new()), ParquetJoiner::finish).and_then(|bytes| out.write_all(&bytes))
     }
 }
 
+/// Attributes an error to the input if a page that was copied from it is damaged.
+fn blame_input(error: io::Error) -> io::Error {
+    let is_of_input = error.get_ref().is_some_and(|cause| cause.is::<TableError>());
+    if is_of_input { EncodeError::DamagedInput(error.to_string()).into() } else { error }
+}
+
 impl Encoder for Joined<IpcJoiner> {
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        self.0.as_mut().map_or(Ok(Vec::new()), |joiner| joiner.push(bytes)).and_then(|bytes| out.write_all(&bytes))
+        self.push_shared(Bytes::copy_from_slice(bytes), out)
+    }
+    fn push_shared(&mut self, bytes: Bytes, out: &mut dyn Write) -> io::Result<()> {
+        self.0.as_mut().map_or(Ok(()), |joiner| joiner.push_shared(bytes, out))
     }
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
         self.0.take().map_or(Ok(Vec::new()), IpcJoiner::finish).and_then(|bytes| out.write_all(&bytes))

@@ -8,10 +8,9 @@ use arrow_ipc::CompressionType;
 use arrow_ipc::reader::StreamDecoder;
 use arrow_ipc::writer::{FileWriter, IpcWriteOptions, StreamWriter};
 use arrow_schema::{ArrowError, SchemaRef};
-use parking_lot::Mutex;
+use bytes::Bytes;
 use quipu_columnar::Codec;
 use std::io::{self, Write};
-use std::sync::Arc;
 
 /// The end-of-stream marker of Arrow IPC.
 const END: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
@@ -51,29 +50,8 @@ impl IpcBatches {
 pub struct IpcJoiner {
     decoder: StreamDecoder,
     options: IpcWriteOptions,
-    file: Option<FileWriter<Written>>,
-    written: Written,
-}
-
-/// A shared buffer of bytes that were written but not yet taken.
-#[derive(Clone, Default)]
-struct Written(Arc<Mutex<Vec<u8>>>);
-
-impl Written {
-    fn take(&self) -> Vec<u8> {
-        std::mem::take(&mut *self.0.lock())
-    }
-}
-
-impl Write for Written {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    /// Its buffer holds one batch at a time, and so stays in the CPU cache.
+    file: Option<FileWriter<Vec<u8>>>,
 }
 
 impl IpcJoiner {
@@ -93,23 +71,35 @@ impl IpcJoiner {
     /// # Errors
     /// The bytes are not valid IPC messages.
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
-        let mut bytes = Buffer::from(bytes);
+        let mut out = Vec::new();
+        self.push_shared(Bytes::copy_from_slice(bytes), &mut out).map(|()| out)
+    }
+
+    /// Like [`Self::push`], but decodes `bytes` in place, and writes the next bytes of the file to `out`.
+    ///
+    /// # Errors
+    /// As [`Self::push`], or writing to `out` fails.
+    pub fn push_shared(&mut self, bytes: Bytes, out: &mut dyn Write) -> io::Result<()> {
+        // Arrays need aligned buffers.
+        let is_aligned = bytes.as_ptr().cast::<u128>().is_aligned();
+        let mut bytes = if is_aligned { Buffer::from(bytes) } else { Buffer::from(&bytes[..]) };
         while !bytes.is_empty() {
             let batch = self.decoder.decode(&mut bytes).map_err(broken)?;
             self.begin()?;
-            if let (Some(batch), Some(file)) = (batch, &mut self.file) {
+            let Some(file) = &mut self.file else { continue };
+            if let Some(batch) = batch {
                 file.write(&batch).map_err(broken)?;
             }
+            out.write_all(file.get_ref())?;
+            file.get_mut().clear();
         }
-        Ok(self.written.take())
+        Ok(())
     }
 
     fn begin(&mut self) -> io::Result<()> {
         if let (None, Some(schema)) = (&self.file, self.decoder.schema()) {
-            self.file = Some(
-                FileWriter::try_new_with_options(self.written.clone(), &schema, self.options.clone())
-                    .map_err(broken)?,
-            );
+            self.file =
+                Some(FileWriter::try_new_with_options(Vec::new(), &schema, self.options.clone()).map_err(broken)?);
         }
         Ok(())
     }
@@ -123,12 +113,37 @@ impl IpcJoiner {
         let mut last = self.push(&END)?;
         self.decoder.finish().map_err(broken)?;
         let cut_off = || io::Error::new(io::ErrorKind::UnexpectedEof, "the result is cut off");
-        self.file.take().ok_or_else(cut_off)?.finish().map_err(broken)?;
-        last.append(&mut self.written.take());
+        last.extend(self.file.ok_or_else(cut_off)?.into_inner().map_err(broken)?);
         Ok(last)
     }
 }
 
 fn broken(error: ArrowError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_array::{ArrayRef, Decimal128Array, StringArray};
+    use std::sync::Arc;
+
+    #[test]
+    fn joined_file_does_not_depend_on_chunks() {
+        let texts = StringArray::from_iter((0..96).map(|row| (row % 7 != 3).then(|| "é".repeat(row % 5))));
+        let columns = [("s", Arc::new(texts) as ArrayRef), ("x", Arc::new(Decimal128Array::from_iter_values(0..96)))];
+        let batch = RecordBatch::try_from_iter(columns).unwrap();
+        let mut result = IpcBatches::header(&batch.schema()).unwrap();
+        let mut expected = FileWriter::try_new(Vec::new(), &batch.schema()).unwrap();
+        for _ in 0..3 {
+            IpcBatches::new(&batch.schema()).unwrap().write(&batch, &mut result).unwrap();
+            expected.write(&batch).unwrap();
+        }
+        let (result, expected) = (Bytes::from(result), expected.into_inner().unwrap());
+        for len in [1, 64, 3001, result.len()] {
+            let (mut joiner, mut file) = (IpcJoiner::default(), Vec::new());
+            result.chunks(len).for_each(|chunk| joiner.push_shared(result.slice_ref(chunk), &mut file).unwrap());
+            assert!([file, joiner.finish().unwrap()].concat() == expected, "{len}");
+        }
+    }
 }

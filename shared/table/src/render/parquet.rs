@@ -264,17 +264,31 @@ impl ParquetJoiner {
     /// As [`Self::push`], or writing to `out` fails.
     pub fn push_into(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
         self.partial.extend_from_slice(bytes);
-        while let Some(len) = self.partial.first_chunk().map(|head| u64::from_le_bytes(*head)) {
-            if len > PART_BYTES_MAX {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "a row group is longer than any"));
-            }
-            let Some(end) = Some(LENGTH_BYTES + len as usize).filter(|end| *end <= self.partial.len()) else { break };
-            let part = self.partial.split_to(end).freeze().slice(LENGTH_BYTES..);
-            self.append(&part).map_err(broken)?;
-            // A job that fails before its first row group writes nothing.
-            if self.segments != [MAGIC] {
-                self.segments.drain(..).try_for_each(|segment| out.write_all(&segment))?;
-            }
+        while let Some(end) = part_end(&self.partial)? {
+            let part = self.partial.split_to(end).freeze();
+            self.write_prefixed(&part, out)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::push_into`], but does not copy the whole parts with which `bytes` begins.
+    ///
+    /// # Errors
+    /// As [`Self::push_into`].
+    pub fn push_shared(&mut self, mut bytes: Bytes, out: &mut dyn Write) -> io::Result<()> {
+        while self.partial.is_empty()
+            && let Some(end) = part_end(&bytes)?
+        {
+            self.write_prefixed(&bytes.split_to(end), out)?;
+        }
+        self.push_into(&bytes, out)
+    }
+
+    fn write_prefixed(&mut self, part: &Bytes, out: &mut dyn Write) -> io::Result<()> {
+        self.append(&part.slice(LENGTH_BYTES..)).map_err(broken)?;
+        // A job that fails before its first row group writes nothing.
+        if self.segments != [MAGIC] {
+            self.segments.drain(..).try_for_each(|segment| out.write_all(&segment))?;
         }
         Ok(())
     }
@@ -418,6 +432,15 @@ impl ParquetJoiner {
     }
 }
 
+/// Returns the end of the first length-prefixed part in `bytes`, or `None` if it is incomplete.
+fn part_end(bytes: &[u8]) -> io::Result<Option<usize>> {
+    let Some(len) = bytes.first_chunk().map(|head| u64::from_le_bytes(*head)) else { return Ok(None) };
+    if len > PART_BYTES_MAX {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "a row group is longer than any"));
+    }
+    Ok(Some(LENGTH_BYTES + len as usize).filter(|end| *end <= bytes.len()))
+}
+
 fn broken(error: ParquetError) -> io::Error {
     match error {
         ParquetError::External(cause) if cause.is::<TableError>() => io::Error::new(io::ErrorKind::InvalidData, cause),
@@ -538,13 +561,13 @@ mod tests {
             let parts = &all[..count];
             let expected = plain_join(parts, codec);
             assert!(ParquetJoiner::join_segments(&parts[0], &parts[1..], codec).unwrap().concat() == expected);
-            let mut joiner = ParquetJoiner::with_codec(codec);
-            let mut streamed = Vec::new();
-            for part in parts {
-                joiner.push_into(&(part.len() as u64).to_le_bytes(), &mut streamed).unwrap();
-                joiner.push_into(part, &mut streamed).unwrap();
+            let prefixed = parts.iter().map(|part| [&(part.len() as u64).to_le_bytes(), &part[..]].concat());
+            let result = Bytes::from(Vec::from_iter(prefixed).concat());
+            for len in [5, 3000, result.len()] {
+                let (mut joiner, mut file) = (ParquetJoiner::with_codec(codec), Vec::new());
+                result.chunks(len).for_each(|chunk| joiner.push_shared(result.slice_ref(chunk), &mut file).unwrap());
+                assert!([file, joiner.finish().unwrap()].concat() == expected);
             }
-            assert!([streamed, joiner.finish().unwrap()].concat() == expected);
         }
     }
 
