@@ -31,7 +31,7 @@ prop_compose! {
 
 /// The first rows of each generated array are sliced off, so that its bitmap begins within a byte.
 const SLICED_ROWS: usize = 3;
-const NUMBER_TYPES: usize = 8;
+const NUMBER_TYPES: usize = 10;
 
 fn numbers(ints: &Int64Array, ty: usize) -> ArrayRef {
     let decimals = |precision, shift| {
@@ -46,6 +46,9 @@ fn numbers(ints: &Int64Array, ty: usize) -> ArrayRef {
         4 => Arc::new(ints.unary::<_, Float64Type>(|int| if int % 999 == -2 { f64::NAN } else { int as f64 / 7.0 })),
         5 => decimals(9, 0),
         6 => decimals(18, 20),
+        7 => decimals(38, 0),
+        // These lie on both sides of the 64-bit range.
+        8 => decimals(38, 55),
         _ => decimals(38, 90),
     }
 }
