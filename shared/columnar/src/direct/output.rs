@@ -71,11 +71,16 @@ impl OutputColumn {
             Column::String(texts) => {
                 let is_sparse = is_sparse(&self.pages, rows, texts) && texts.longest() <= ROW_TEXT_BYTES_MAX as usize;
                 let (Texts::Coded { dictionary, codes }, false) = (&mut *texts, is_sparse) else {
-                    return Ok(Arc::new(text_array(texts.plain(), &self.nulls)));
+                    let bytes = match &*texts {
+                        Texts::Plain(list) => list.parts().0.len(),
+                        Texts::Coded { .. } => texts.iter().map(str::len).sum(),
+                    };
+                    return Ok(Arc::new(text_array(texts.iter(), bytes, &self.nulls)));
                 };
                 self.dictionary.take_if(|(known, _)| !Arc::ptr_eq(known, dictionary));
-                let (_, entries) =
-                    self.dictionary.get_or_insert_with(|| (Arc::clone(dictionary), text_array(dictionary, &[])));
+                let (_, entries) = self.dictionary.get_or_insert_with(|| {
+                    (Arc::clone(dictionary), text_array(dictionary.iter(), dictionary.parts().0.len(), &[]))
+                });
                 return arrow_select::take::take(entries, &UInt32Array::new(std::mem::take(codes).into(), nulls), None);
             }
             Column::Float(floats) => Buffer::from_vec(std::mem::take(floats)),
@@ -105,11 +110,11 @@ fn packed(flags: &[bool]) -> BooleanBuffer {
     BooleanBuffer::collect_bool(flags.len(), |row| flags[row])
 }
 
-/// Builds a string array. `nulls` may be empty if no row is null.
-fn text_array(texts: &TextList, nulls: &[bool]) -> StringViewArray {
-    let bytes = texts.parts().0.len().clamp(1, CHUNK_TEXT_BYTES_MAX as usize);
+/// Builds an array of strings that take at most `bytes`. `nulls` may be empty if no row is null.
+fn text_array<'t>(texts: impl ExactSizeIterator<Item = &'t str>, bytes: usize, nulls: &[bool]) -> StringViewArray {
+    let bytes = bytes.clamp(1, CHUNK_TEXT_BYTES_MAX as usize);
     let mut array = StringViewBuilder::with_capacity(texts.len()).with_fixed_block_size(bytes as u32);
-    for (row, text) in texts.iter().enumerate() {
+    for (row, text) in texts.enumerate() {
         if nulls.get(row) == Some(&true) { array.append_null() } else { array.append_value(text) }
     }
     array.finish()

@@ -156,15 +156,17 @@ pub(super) fn append_texts(
     bytes_max: usize,
     mut too_long: impl FnMut(usize, usize),
 ) -> Result<(), Damaged> {
-    let (total, longest) = spans
+    // This loop is vectorised, because it has neither an overflow check nor a 64-bit maximum.
+    let (total, length_bits) = spans
         .iter()
-        .map(|(start, end)| end - start)
-        .fold((0, 0), |(total, longest), len| (total + len, len.max(longest)));
-    // Length prefixes below 128 are ASCII bytes, so one UTF-8 check of the whole buffer covers all strings.
-    if longest < 0x80
+        .map(|(start, end)| end.wrapping_sub(*start))
+        .fold((0_usize, 0), |(total, bits), len| (total.wrapping_add(len), bits | len));
+    // Length prefixes below 128 are ASCII bytes, so one UTF-8 check of the whole buffer covers all strings. A string
+    // begins after such a byte, but the prefix that follows it may be that of a long string outside `spans`.
+    if length_bits < 0x80
         && 2 * (total + 4 * spans.len()) >= bytes.len()
         && let Ok(all) = std::str::from_utf8(bytes)
-        && spans.iter().all(|(start, end)| all.is_char_boundary(*start) && all.is_char_boundary(*end))
+        && spans.iter().all(|(_, end)| all.is_char_boundary(*end))
     {
         list.extend_from_spans(all, spans);
         return Ok(());
