@@ -35,7 +35,8 @@ fn accepted_pages_equal_those_of_the_parquet_crate() {
                 let charges = PageCharges::new(Arc::clone(&memory), Arc::default(), BLOCK_ROWS);
                 let pages = CheckedPages::open(&source, &chunk.into(), chunk.column_descr(), false, charges);
                 let pages = pages.ok().and_then(|pages| described(pages, is_nested));
-                if pages.is_some() || flipped.is_none() {
+                assert!(pages.is_some() || flipped.is_some(), "intact column {leaf} is rejected");
+                if pages.is_some() {
                     let expected = SerializedPageReader::new(Arc::new(source), chunk, 20, None).unwrap();
                     assert_eq!(pages, described(expected, is_nested), "column {leaf}, bit {flipped:?}");
                 }
