@@ -7,6 +7,16 @@ use super::{PAGE_BYTES_MAX, SCHEMA_DEPTH_MAX, SCHEMA_NODES_MAX};
 /// Maximum nesting depth of a Thrift structure.
 const DEPTH_MAX: usize = 64;
 
+// The types of Thrift's compact protocol.
+const TRUE: u8 = 1;
+const FALSE: u8 = 2;
+pub(super) const I16: u8 = 4;
+pub(super) const I32: u8 = 5;
+pub(super) const I64: u8 = 6;
+pub(super) const BINARY: u8 = 8;
+pub(super) const LIST: u8 = 9;
+pub(super) const STRUCT: u8 = 12;
+
 /// The reason why a Thrift structure is rejected. Truncation has its own variant, because the caller may retry with
 /// more bytes.
 #[derive(Debug, PartialEq, Eq)]
@@ -17,6 +27,7 @@ pub enum ThriftError {
     Bad(String),
 }
 
+#[cold]
 fn bad(text: &str) -> ThriftError {
     ThriftError::Bad(text.to_string())
 }
@@ -52,7 +63,7 @@ impl PageHeader {
 
     /// Reads a page's header from the start of `bytes`.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, ThriftError> {
-        let mut input = Input { bytes, at: 0 };
+        let mut input = Input::new(bytes);
         let mut page = Self { kind: -1, ..Self::default() };
         let (mut uncompressed, mut compressed) = (None, None);
         // The integers and the boolean of the type-specific headers, which are fields 5 to 8 in the order of the types.
@@ -86,7 +97,7 @@ impl PageHeader {
         // The encodings are PLAIN = 0, PLAIN_DICTIONARY = 2, RLE = 3 and RLE_DICTIONARY = 8.
         page.has_indexes = matches!((page.kind, numbers[2], numbers[4]), (0, 2 | 8, _) | (3, _, 2 | 8));
         page.is_plain = (page.kind, numbers[2], numbers[3]) == (0, 0, 3);
-        page.header_len = input.at;
+        page.header_len = bytes.len() - input.rest.len();
         let limit = i64::try_from(PAGE_BYTES_MAX).unwrap_or(i64::MAX);
         let fits = |bytes: i64| (0..=limit).contains(&bytes);
         if !fits(page.compressed) || !fits(page.uncompressed) {
@@ -102,12 +113,12 @@ impl PageHeader {
 /// Checks that a Thrift structure ends within `bytes`. This also ensures that no list in it declares more elements than
 /// there are bytes.
 pub fn check_structure(bytes: &[u8]) -> Result<(), ThriftError> {
-    Input { bytes, at: 0 }.skip(12, 0)
+    Input::new(bytes).skip(12, 0)
 }
 
 /// Checks that a footer lies within `bytes`, and that its schema does not nest too deeply.
 pub fn check_footer(bytes: &[u8]) -> Result<(), ThriftError> {
-    let mut input = Input { bytes, at: 0 };
+    let mut input = Input::new(bytes);
     let mut children = Vec::new();
     input.fields(0, |input, id, ty| match (id, ty) {
         (2, 9) => {
@@ -132,27 +143,27 @@ pub fn check_footer(bytes: &[u8]) -> Result<(), ThriftError> {
 
 /// Returns the start of a footer, up to the end of its schema.
 pub(super) fn schema_prefix(footer: &[u8]) -> Option<&[u8]> {
-    let mut input = Input { bytes: footer, at: 0 };
+    let mut input = Input::new(footer);
     // Field 1 is the format's version, an int, and field 2 is the schema, a list.
     for head in [0x15, 0x19] {
         input.byte().ok().filter(|own| *own == head)?;
         input.skip(head & 0x0f, 1).ok()?;
     }
-    footer.get(..input.at)
+    footer.get(..footer.len() - input.rest.len())
 }
 
 /// Returns a copy of the footer without the non-standard list that Dremio writes as field 15 of each column's metadata.
 /// The Parquet format has since assigned field 15 to the Bloom filter's length. Returns `None` if the footer has no
 /// list in that field.
 pub(super) fn without_foreign_fields(footer: &[u8]) -> Option<Vec<u8>> {
-    let (mut input, mut kept, mut copied) = (Input { bytes: footer, at: 0 }, Vec::new(), 0);
+    let (mut input, mut kept, mut copied) = (Input::new(footer), Vec::new(), 0);
     // Descend through the row groups and their columns to each column's metadata.
     let walked = input.descend(&[4, 1, 3], &mut |input, id, ty| {
-        let head = input.at - 1;
+        let head = footer.len() - input.rest.len() - 1;
         input.skip(ty, 1)?;
-        if (id, ty) == (15, 9) && footer[head] & 0x0f == ty && footer.get(input.at) == Some(&0) {
+        if (id, ty) == (15, 9) && footer[head] & 0x0f == ty && input.rest.first() == Some(&0) {
             kept.extend_from_slice(&footer[copied..head]);
-            copied = input.at;
+            copied = footer.len() - input.rest.len();
         }
         Ok(())
     });
@@ -186,45 +197,111 @@ fn check_tree(children: &[i64]) -> Result<(), ThriftError> {
     if open.is_empty() { Ok(()) } else { Err(bad("the schema misses nodes")) }
 }
 
-struct Input<'a> {
-    bytes: &'a [u8],
-    at: usize,
+/// A reader of Thrift's compact protocol. [`Self::fields`] visits the fields of any structure. Asking for each expected
+/// [`Self::field`] in turn is faster, but accepts only known fields in ascending order.
+pub(super) struct Input<'a> {
+    pub(super) rest: &'a [u8],
+    /// The id of the last field that [`Self::field`] has read from the current structure.
+    id: u8,
 }
 
 type FieldReader<'f, 'a> = &'f mut dyn FnMut(&mut Input<'a>, i64, u8) -> Result<(), ThriftError>;
 
 impl<'a> Input<'a> {
-    fn byte(&mut self) -> Result<u8, ThriftError> {
-        let byte = *self.bytes.get(self.at).ok_or(ThriftError::Short)?;
-        self.at += 1;
-        Ok(byte)
+    pub(super) fn new(bytes: &'a [u8]) -> Self {
+        Self::after_field(0, bytes)
     }
 
+    /// Creates a reader of the `rest` of a structure, which follows the field `id`.
+    pub(super) fn after_field(id: u8, rest: &'a [u8]) -> Self {
+        Self { rest, id }
+    }
+
+    #[inline(always)]
+    fn byte(&mut self) -> Result<u8, ThriftError> {
+        self.rest.split_off_first().copied().ok_or(ThriftError::Short)
+    }
+
+    #[inline(always)]
     fn varint(&mut self) -> Result<u64, ThriftError> {
-        let mut value = 0_u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
-                return Ok(value);
-            }
-        }
-        Err(bad("a number has too many bytes"))
+        // Most numbers are short.
+        let (value, rest) = match self.rest {
+            [low @ ..0x80, rest @ ..] => (u64::from(*low), rest),
+            [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+            bytes => long_varint(bytes)?,
+        };
+        self.rest = rest;
+        Ok(value)
     }
 
     /// Reads a zigzag-encoded integer.
-    fn integer(&mut self) -> Result<i64, ThriftError> {
+    #[inline(always)]
+    pub(super) fn integer(&mut self) -> Result<i64, ThriftError> {
         let value = self.varint()?;
         Ok((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
-    fn advance(&mut self, len: u64) -> Result<(), ThriftError> {
-        let left = (self.bytes.len() - self.at) as u64;
-        if len > left {
-            return Err(ThriftError::Short);
+    #[inline(always)]
+    pub(super) fn binary(&mut self) -> Result<&'a [u8], ThriftError> {
+        let len = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
+        self.rest.split_off(..len).ok_or(ThriftError::Short)
+    }
+
+    fn advance(&mut self, len: usize) -> Result<(), ThriftError> {
+        self.rest.split_off(..len).map(drop).ok_or(ThriftError::Short)
+    }
+
+    /// Reads the next field if it has this id and type. Callers may ignore the result for an optional field, because an
+    /// invalid value discards the remaining bytes, so that the enclosing structure has no end.
+    #[inline(always)]
+    pub(super) fn field<T>(&mut self, id: u8, ty: u8, value: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        self.rest = self.rest.strip_prefix(&[(id - self.id) << 4 | ty])?;
+        let value = value(self);
+        if value.is_none() {
+            self.rest = &[];
         }
-        self.at += len as usize;
-        Ok(())
+        self.id = id;
+        value
+    }
+
+    #[inline(always)]
+    pub(super) fn integer_field(&mut self, id: u8, ty: u8) -> Option<i64> {
+        self.field(
+            id,
+            ty,
+            #[inline(always)]
+            |input| input.integer().ok(),
+        )
+    }
+
+    pub(super) fn skip_integers<const N: usize>(&mut self, fields: [(u8, u8); N]) {
+        for (id, ty) in fields {
+            self.integer_field(id, ty);
+        }
+    }
+
+    pub(super) fn flag_field(&mut self, id: u8) -> Option<bool> {
+        self.field(id, TRUE, |_| Some(true)).or_else(|| self.field(id, FALSE, |_| Some(false)))
+    }
+
+    pub(super) fn list_field<T>(
+        &mut self,
+        id: u8,
+        ty: u8,
+        mut element: impl FnMut(&mut Self) -> Option<T>,
+    ) -> Option<()> {
+        self.field(id, LIST, |input| {
+            let (count, _) = input.list().ok().filter(|(_, own)| *own == ty)?;
+            (0..count).try_for_each(|_| element(input).map(drop))
+        })
+    }
+
+    /// Reads a structure, and fails if `read` leaves any of its fields.
+    pub(super) fn structure<T>(&mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        self.id = 0;
+        let value = read(self)?;
+        self.rest = self.rest.strip_prefix(&[0])?;
+        Some(value)
     }
 
     /// Calls `field` with the id and type of each field of a structure. `field` must consume the value.
@@ -262,13 +339,14 @@ impl<'a> Input<'a> {
     }
 
     /// Reads a list's header. Returns the count and type of its elements, each of which takes at least one byte.
+    #[inline(always)]
     fn list(&mut self) -> Result<(usize, u8), ThriftError> {
         let head = self.byte()?;
         let count = match head >> 4 {
             15 => self.varint()?,
             count => u64::from(count),
         };
-        if count > (self.bytes.len() - self.at) as u64 {
+        if count > self.rest.len() as u64 {
             return Err(ThriftError::Short);
         }
         Ok((count as usize, head & 0x0f))
@@ -283,10 +361,7 @@ impl<'a> Input<'a> {
             3 => self.advance(1),
             4..=6 => self.varint().map(|_| ()),
             7 => self.advance(8),
-            8 => {
-                let len = self.varint()?;
-                self.advance(len)
-            }
+            8 => self.binary().map(drop),
             13 => self.advance(16),
             _ => self.skip_container(ty, depth),
         }
@@ -307,7 +382,7 @@ impl<'a> Input<'a> {
                     return Ok(());
                 }
                 let types = self.byte()?;
-                if count > (self.bytes.len() - self.at) as u64 {
+                if count > self.rest.len() as u64 {
                     return Err(ThriftError::Short);
                 }
                 for _ in 0..count {
@@ -328,6 +403,20 @@ impl<'a> Input<'a> {
         }
         if matches!(ty, 1 | 2) { self.advance(1) } else { self.skip(ty, depth) }
     }
+}
+
+/// Returns the varint at the start of `bytes`, and the bytes after it.
+#[inline(never)]
+fn long_varint(mut bytes: &[u8]) -> Result<(u64, &[u8]), ThriftError> {
+    let mut value = 0_u64;
+    for shift in (0..64).step_by(7) {
+        let byte = bytes.split_off_first().ok_or(ThriftError::Short)?;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Ok((value, bytes));
+        }
+    }
+    Err(bad("a number has too many bytes"))
 }
 
 #[cfg(test)]
