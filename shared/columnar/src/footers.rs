@@ -2,7 +2,7 @@
 //! each opens the job's files, and the files of a dataset usually share their schema.
 //!
 //! Most footers are split in two. The row groups are scanned, and the rest, which is equal for files with one schema,
-//! is decoded once. The `parquet` crate decodes the whole footer only on demand, for example for its statistics.
+//! is decoded once. The `parquet` crate decodes the whole footer only on demand, for example for its Arrow reader.
 
 use super::guard::{guarded, invalid};
 use super::logical::{annotated, with_int96_as_microseconds, with_logical_types};
@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use parquet::arrow::parquet_to_arrow_schema;
 use parquet::basic::Compression;
 use parquet::file::metadata::{ColumnChunkMetaData, FileMetaData, ParquetMetaData, RowGroupMetaData};
+use parquet::file::statistics::Statistics;
 use parquet::schema::types::{SchemaDescPtr, SchemaDescriptor};
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
@@ -38,6 +39,8 @@ pub(super) struct Footer {
     /// The bytes from which `metadata` is decoded on first use. They may be empty if it is set from the start.
     bytes: Bytes,
     metadata: OnceLock<Option<ParquetMetaData>>,
+    /// If the row groups were scanned, the decoded footer of the same file without rows.
+    empty: Option<Arc<Self>>,
     /// The footer's offset in the file.
     pub(super) offset: u64,
     /// The first row of each row group, followed by the total number of rows.
@@ -132,6 +135,7 @@ impl Footer {
             row_groups,
             bytes: bytes.clone(),
             metadata: OnceLock::new(),
+            empty: Some(empty),
             offset,
             starts,
             columns,
@@ -165,11 +169,30 @@ impl Footer {
             row_groups,
             bytes: Bytes::new(),
             metadata: Some(metadata).into(),
+            empty: None,
             offset,
             starts,
             columns,
             memory_bytes,
         })
+    }
+
+    /// Returns the bounds and the null count of a column chunk, without decoding the whole footer.
+    pub(super) fn statistics(&self, group: usize, leaf: usize) -> Option<Statistics> {
+        let Some(empty) = &self.empty else {
+            return self.metadata().ok()?.row_group(group).column(leaf).statistics().cloned();
+        };
+        self.row_groups.groups[group].1[leaf].statistics(&self.bytes, empty.metadata().ok()?.file_metadata(), leaf)
+    }
+
+    /// Returns the offset and the length of a chunk's column index and of its offset index, if both are usable.
+    pub(super) fn page_indexes(&self, group: usize, leaf: usize) -> Option<[(i64, i32); 2]> {
+        let Some(empty) = &self.empty else {
+            let chunk = self.metadata().ok()?.row_group(group).column(leaf);
+            let values = (chunk.column_index_offset()?, chunk.column_index_length()?);
+            return Some([values, (chunk.offset_index_offset()?, chunk.offset_index_length()?)]);
+        };
+        self.row_groups.groups[group].1[leaf].page_indexes(&self.bytes, empty.metadata().ok()?.file_metadata(), leaf)
     }
 
     /// Returns the fully decoded footer. Fails if it contradicts the scan, which a repeated field can cause.

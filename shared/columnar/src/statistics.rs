@@ -6,11 +6,10 @@ use super::guard::guarded;
 use super::parquet_file::ParquetFile;
 use arrow_array::types::{ArrowPrimitiveType, Float16Type};
 use arrow_schema::{DataType, TimeUnit};
-use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 use parquet::file::page_index::column_index::{ColumnIndexMetaData, PrimitiveColumnIndex};
 use parquet::file::page_index::index_reader::{decode_column_index, decode_offset_index};
 use parquet::file::statistics::{Statistics, ValueStatistics};
-use quipu_pages::{Source, check_structure};
+use quipu_pages::check_structure;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{Scalar, TableFormat};
 use std::fmt::Debug;
@@ -79,8 +78,6 @@ pub(super) fn covers(gaps: &[Range<u64>], rows: &Range<u64>) -> bool {
 struct FilePredicate<'p> {
     predicate: &'p dyn RowPredicate,
     file: &'p ParquetFile,
-    /// The file's row groups, unless `stored` is empty.
-    groups: &'p [RowGroupMetaData],
     /// The bounds of each column in a skipped row.
     skipped: Vec<ColumnBounds>,
     /// Each column that has statistics: its position in the predicate, its Parquet leaf, and its type.
@@ -106,18 +103,17 @@ impl<'p> FilePredicate<'p> {
                 }
             });
         }
-        let groups = if stored.is_empty() { &[] } else { file.metadata().ok()?.row_groups() };
-        predicate.excludes(&skipped).then_some(Self { predicate, file, groups, skipped, stored })
+        predicate.excludes(&skipped).then_some(Self { predicate, file, skipped, stored })
     }
 
     fn group_bounds(&self, group: usize) -> Vec<ColumnBounds> {
         let mut bounds = self.skipped.clone();
         for (position, leaf, ty) in &self.stored {
-            let chunk = self.groups[group].column(*leaf);
-            let nulls = chunk.statistics().and_then(Statistics::null_count_opt);
-            bounds[*position] = match chunk.statistics().and_then(|all| ends(all, ty)) {
+            let statistics = self.file.footer.statistics(group, *leaf);
+            let nulls = statistics.as_ref().and_then(Statistics::null_count_opt);
+            bounds[*position] = match statistics.and_then(|all| ends(&all, ty)) {
                 Some(ends) => ColumnBounds::Between(ends),
-                None if nulls == Some(chunk.num_values().cast_unsigned()) => ColumnBounds::Null,
+                None if nulls == Some(self.file.chunk(group, *leaf).values.cast_unsigned()) => ColumnBounds::Null,
                 None => ColumnBounds::Unknown,
             };
         }
@@ -129,8 +125,7 @@ impl<'p> FilePredicate<'p> {
     fn exclude_pages(&self, group: usize, gaps: &mut Vec<Range<u64>>) {
         let first = self.file.rows_of_group(group).start;
         for (position, leaf, ty) in &self.stored {
-            let chunk = self.groups[group].column(*leaf);
-            let Some((index, starts)) = page_index(self.file.source(), chunk) else { continue };
+            let Some((index, starts)) = page_index(self.file, group, *leaf) else { continue };
             let mut bounds = self.group_bounds(group);
             for (page, rows) in starts.windows(2).enumerate() {
                 let Some(ends) = page_statistics(&index, page).and_then(|own| ends(&own, ty)) else { continue };
@@ -145,18 +140,20 @@ impl<'p> FilePredicate<'p> {
 
 /// Returns the statistics of a chunk's pages, and the first row of each page followed by the number of rows. Returns
 /// `None` if the chunk has no readable page index.
-fn page_index(source: &Source, chunk: &ColumnChunkMetaData) -> Option<(ColumnIndexMetaData, Vec<i64>)> {
-    let read = |offset: Option<i64>, len: Option<i32>| {
-        let len = u64::try_from(len?).ok().filter(|len| *len <= INDEX_BYTES_MAX)?;
-        let bytes = source.read(u64::try_from(offset?).ok()?, len as usize).ok()?;
+fn page_index(file: &ParquetFile, group: usize, leaf: usize) -> Option<(ColumnIndexMetaData, Vec<i64>)> {
+    let read = |(offset, len): (i64, i32)| {
+        let len = u64::try_from(len).ok().filter(|len| *len <= INDEX_BYTES_MAX)?;
+        let bytes = file.source().read(u64::try_from(offset).ok()?, len as usize).ok()?;
         check_structure(&bytes).ok().map(|()| bytes)
     };
-    let values = read(chunk.column_index_offset(), chunk.column_index_length())?;
-    let values = guarded(TableFormat::Parquet, || decode_column_index(&values, chunk.column_type())).ok()?;
-    let offsets = read(chunk.offset_index_offset(), chunk.offset_index_length())?;
+    let [values, offsets] = file.footer.page_indexes(group, leaf)?;
+    let ty = file.leaves().columns()[leaf].physical_type();
+    let values = read(values)?;
+    let values = guarded(TableFormat::Parquet, || decode_column_index(&values, ty)).ok()?;
+    let offsets = read(offsets)?;
     let offsets = guarded(TableFormat::Parquet, || decode_offset_index(&offsets)).ok()?;
-    let starts = offsets.page_locations().iter().map(|page| page.first_row_index).chain([chunk.num_values()]);
-    let starts: Vec<i64> = starts.collect();
+    let starts = offsets.page_locations().iter().map(|page| page.first_row_index);
+    let starts: Vec<i64> = starts.chain([file.chunk(group, leaf).values]).collect();
     let is_valid = starts[0] == 0 && starts.is_sorted() && starts.len() as u64 == values.num_pages() + 1;
     is_valid.then_some((values, starts))
 }

@@ -4,10 +4,12 @@
 //! is left to that crate, which also words the errors. Field ids are those of `parquet.thrift`.
 
 use super::layout::encoding_of;
-use super::legacy::omits_dictionary_headers;
+use super::legacy::{is_unordered, omits_dictionary_headers, without_bounds};
+use super::statistics::StoredStatistics;
 use super::thrift::{BINARY, I16, I32, I64, Input, LIST, STRUCT, schema_prefix};
 use parquet::basic::{Compression, CompressionCodec, EncodingMask, Type};
 use parquet::file::metadata::{ColumnChunkMetaData, FileMetaData, ParquetMetaData, RowGroupMetaData};
+use parquet::file::statistics::Statistics;
 
 /// Fields 3 and 4 of a footer without rows: a count of 0, and an empty list of row groups.
 const NO_ROWS: &[u8] = &[0x10 | I64, 0, 0x10 | LIST, STRUCT];
@@ -31,6 +33,40 @@ pub struct ChunkFacts {
     pub codec: Compression,
     pub(super) has_dictionary: bool,
     physical_type: Type,
+    deferred: DeferredFields,
+}
+
+/// The positions of the fields that are decoded on demand, in bytes before the end of a scanned footer.
+#[derive(Clone, Copy, Debug, Default)]
+struct DeferredFields {
+    /// 0 if the chunk has no statistics.
+    statistics: u32,
+    page_indexes: u32,
+}
+
+/// Positions are not compared, so that a scanned chunk equals the same chunk from the `parquet` crate.
+impl PartialEq for DeferredFields {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl ChunkFacts {
+    /// Returns the bounds and the null count of a chunk of the column `leaf`, which was [scanned](RowGroups::scan) from
+    /// `footer`. Bounds in an unknown sort order are left out.
+    pub fn statistics(&self, footer: &[u8], file: &FileMetaData, leaf: usize) -> Option<Statistics> {
+        let mut fields = Input::new(&footer[footer.len() - self.deferred.statistics as usize..]);
+        let all = fields.structure(|fields| StoredStatistics::read(fields, self.physical_type))?.decode();
+        Some(if is_unordered(file, leaf) { without_bounds(&all) } else { all })
+    }
+
+    /// Like [`Self::statistics`], but returns the offset and the length of the column index and of the offset index.
+    pub fn page_indexes(&self, footer: &[u8], file: &FileMetaData, leaf: usize) -> Option<[(i64, i32); 2]> {
+        let mut fields = Input::after_field(3, &footer[footer.len() - self.deferred.page_indexes as usize..]);
+        let offsets = (fields.integer_field(4, I64)?, fields.integer_field(5, I32)? as i32);
+        let values = (fields.integer_field(6, I64)?, fields.integer_field(7, I32)? as i32);
+        (!is_unordered(file, leaf)).then_some([values, offsets])
+    }
 }
 
 impl From<&ColumnChunkMetaData> for ChunkFacts {
@@ -45,6 +81,7 @@ impl From<&ColumnChunkMetaData> for ChunkFacts {
             codec: chunk.compression(),
             has_dictionary: chunk.dictionary_page_offset().is_some(),
             physical_type: chunk.column_type(),
+            deferred: DeferredFields::default(),
         }
     }
 }
@@ -102,8 +139,8 @@ fn group(fields: &mut Input<'_>, columns: usize) -> Option<(i64, Vec<ChunkFacts>
 
 fn chunk(fields: &mut Input<'_>) -> Option<ChunkFacts> {
     fields.integer_field(2, I64)?;
-    let chunk = fields.field(3, STRUCT, |fields| fields.structure(column_metadata))?;
-    // The locations of the page indexes.
+    let mut chunk = fields.field(3, STRUCT, |fields| fields.structure(column_metadata))?;
+    chunk.deferred.page_indexes = fields.rest.len().try_into().ok()?;
     fields.skip_integers([(4, I64), (5, I32), (6, I64), (7, I32)]);
     Some(chunk)
 }
@@ -124,7 +161,11 @@ fn column_metadata(fields: &mut Input<'_>) -> Option<ChunkFacts> {
     fields.integer_field(10, I64);
     // Some writers store 0 for "no dictionary".
     let dictionary = fields.integer_field(11, I64).filter(|offset| *offset != 0);
-    fields.field(12, STRUCT, |fields| fields.structure(|fields| check_statistics(fields, physical_type)));
+    let mut deferred = DeferredFields::default();
+    fields.field(12, STRUCT, |fields| {
+        deferred.statistics = fields.rest.len().try_into().ok()?;
+        fields.structure(|fields| StoredStatistics::read(fields, physical_type).map(drop))
+    });
     // The counts of pages by encoding, the Bloom filter's location, and the size statistics.
     fields.list_field(13, STRUCT, |fields| {
         fields.structure(|own| (1..4).try_for_each(|id| own.integer_field(id, I32).map(drop)))
@@ -139,28 +180,5 @@ fn column_metadata(fields: &mut Input<'_>) -> Option<ChunkFacts> {
         })
     });
     let (start, has_dictionary) = (dictionary.unwrap_or(data).cast_unsigned(), dictionary.is_some());
-    Some(ChunkFacts { start, len, uncompressed, values, encodings, codec, has_dictionary, physical_type })
-}
-
-fn check_statistics(fields: &mut Input<'_>, ty: Type) -> Option<()> {
-    let width = match ty {
-        Type::BOOLEAN => Some(1),
-        Type::INT32 | Type::FLOAT => Some(4),
-        Type::INT64 | Type::DOUBLE => Some(8),
-        Type::INT96 => Some(12),
-        Type::BYTE_ARRAY | Type::FIXED_LEN_BYTE_ARRAY => None,
-    };
-    let bound = |fields: &mut Input<'_>| {
-        fields.binary().ok().map(<[u8]>::len).filter(|len| width.is_none_or(|width| width == *len))
-    };
-    fields.field(1, BINARY, bound);
-    fields.field(2, BINARY, bound);
-    let nulls = fields.integer_field(3, I64).unwrap_or(0);
-    fields.integer_field(4, I64);
-    fields.field(5, BINARY, bound);
-    fields.field(6, BINARY, bound);
-    fields.flag_field(7);
-    fields.flag_field(8);
-    let nans = fields.integer_field(9, I64).unwrap_or(0);
-    (nulls >= 0 && nans >= 0).then_some(())
+    Some(ChunkFacts { start, len, uncompressed, values, encodings, codec, has_dictionary, physical_type, deferred })
 }

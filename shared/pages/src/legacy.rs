@@ -6,7 +6,8 @@ use super::thrift::without_foreign_fields;
 use parquet::basic::{ColumnOrder, ConvertedType, SortOrder, Type};
 use parquet::errors::Result;
 use parquet::file::metadata::{
-    ColumnChunkMetaData, ParquetMetaData, ParquetMetaDataOptions, ParquetMetaDataReader, ParquetStatisticsPolicy,
+    ColumnChunkMetaData, FileMetaData, ParquetMetaData, ParquetMetaDataOptions, ParquetMetaDataReader,
+    ParquetStatisticsPolicy,
 };
 use parquet::file::statistics::Statistics;
 
@@ -27,26 +28,8 @@ pub fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
     })?;
     let has_short_chunks = metadata.file_metadata().created_by().is_some_and(omits_dictionary_headers);
     let file = metadata.file_metadata();
-    let is_unordered = |leaf: &usize| {
-        let column = file.schema_descr().column(*leaf);
-        match file.column_order(*leaf) {
-            ColumnOrder::UNKNOWN => true,
-            _ if column.physical_type() == Type::BYTE_ARRAY
-                && column.converted_type() == ConvertedType::DECIMAL
-                && !file.created_by().is_some_and(orders_variable_decimals) =>
-            {
-                true
-            }
-            // Writers that declare no column order computed min/max with signed comparisons, and compared decimals byte
-            // by byte. Their statistics are therefore unreliable for binary and unsigned columns.
-            ColumnOrder::UNDEFINED => {
-                let is_bytes = matches!(column.physical_type(), Type::BYTE_ARRAY | Type::FIXED_LEN_BYTE_ARRAY);
-                is_bytes || matches!(column.sort_order(), SortOrder::UNSIGNED | SortOrder::UNDEFINED)
-            }
-            order => order.sort_order() == SortOrder::UNDEFINED,
-        }
-    };
-    let unordered: Vec<usize> = (0..file.schema_descr().num_columns()).filter(is_unordered).collect();
+    let unordered: Vec<usize> =
+        (0..file.schema_descr().num_columns()).filter(|leaf| is_unordered(file, *leaf)).collect();
     let mut builder = metadata.into_builder();
     let mut groups = builder.take_row_groups();
     for group in &mut groups {
@@ -77,6 +60,27 @@ pub fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
         }
     }
     Ok(builder.set_row_groups(groups).build())
+}
+
+/// Returns whether the sort order of a column's min/max statistics is unknown.
+pub(super) fn is_unordered(file: &FileMetaData, leaf: usize) -> bool {
+    let column = &file.schema_descr().columns()[leaf];
+    match file.column_order(leaf) {
+        ColumnOrder::UNKNOWN => true,
+        _ if column.physical_type() == Type::BYTE_ARRAY
+            && column.converted_type() == ConvertedType::DECIMAL
+            && !file.created_by().is_some_and(orders_variable_decimals) =>
+        {
+            true
+        }
+        // Writers that declare no column order computed min/max with signed comparisons, and compared decimals byte
+        // by byte. Their statistics are therefore unreliable for binary and unsigned columns.
+        ColumnOrder::UNDEFINED => {
+            let is_bytes = matches!(column.physical_type(), Type::BYTE_ARRAY | Type::FIXED_LEN_BYTE_ARRAY);
+            is_bytes || matches!(column.sort_order(), SortOrder::UNSIGNED | SortOrder::UNDEFINED)
+        }
+        order => order.sort_order() == SortOrder::UNDEFINED,
+    }
 }
 
 /// Returns a copy of the statistics with only the null count.

@@ -4,7 +4,7 @@
 //! untrusted, so each declared size is checked against the limits here and charged to the memory budget before it is
 //! allocated. Callers catch the panics of decoders. No function of this crate is called per value.
 //!
-//! Schemas, logical types, statistics and the errors of a table do not belong here.
+//! Schemas, logical types, the meaning of statistics and the errors of a table do not belong here.
 
 #![warn(missing_docs, unnameable_types)]
 
@@ -25,6 +25,7 @@ mod literals;
 mod pages;
 mod schemas;
 mod source;
+mod statistics;
 mod thrift;
 
 pub use charges::PageCharges;

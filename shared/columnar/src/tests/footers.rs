@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::footers::Footer;
-use parquet::file::metadata::SortingColumn;
+use parquet::file::metadata::{FileMetaData, ParquetMetaData, ParquetMetaDataWriter, RowGroupMetaData, SortingColumn};
+use parquet::file::statistics::Statistics;
 
 /// Returns the footer of a file, and its offset.
 fn footer_of(file: &Bytes) -> (Bytes, u64) {
@@ -11,12 +12,25 @@ fn footer_of(file: &Bytes) -> (Bytes, u64) {
     (file.slice(start..end), start as u64)
 }
 
+/// Describes the parts of a chunk's statistics that readers use.
+fn statistics(footer: &Footer, group: usize, leaf: usize) -> Option<String> {
+    let all = footer.statistics(group, leaf)?;
+    let bounds = [all.min_bytes_opt(), all.max_bytes_opt()];
+    Some(format!("{:?}", (all.physical_type(), bounds, all.is_min_max_deprecated(), all.null_count_opt())))
+}
+
 /// Returns the scanned footer, after checking it against the decoded one.
 fn scanned((bytes, offset): (Bytes, u64)) -> Option<Footer> {
     let own = Footer::scan(&bytes, offset)?;
     let whole = Footer::whole(&bytes, offset).unwrap();
     assert_eq!(own.row_groups, whole.row_groups);
     assert_eq!(own.columns.types, whole.columns.types);
+    for (group, (_, chunks)) in own.row_groups.groups.iter().enumerate() {
+        for leaf in 0..chunks.len() {
+            assert_eq!(statistics(&own, group, leaf), statistics(&whole, group, leaf));
+            assert_eq!(own.page_indexes(group, leaf), whole.page_indexes(group, leaf));
+        }
+    }
     assert!(own.metadata().is_ok());
     Some(own)
 }
@@ -41,5 +55,29 @@ fn scan_accepts_no_footer_that_the_decoder_rejects() {
             bytes[at] ^= 1 << bit;
             scanned((bytes.into(), offset));
         }
+    }
+}
+
+#[test]
+fn scan_reads_missing_deprecated_and_unordered_statistics() {
+    let schema = "message m { optional fixed_len_byte_array(12) a; optional fixed_len_byte_array(12) b (INTERVAL); }";
+    let leaves = Arc::new(SchemaDescriptor::new(Arc::new(parse_message_type(schema).unwrap())));
+    let bound = |byte: u8| Some(vec![byte; 12].into());
+    let stored =
+        |max, is_deprecated| Some(Statistics::fixed_len_byte_array(bound(1), max, None, Some(0), is_deprecated));
+    for statistics in [None, stored(None, false), stored(bound(200), false), stored(bound(200), true)] {
+        let chunk = |leaf| {
+            let chunk = ColumnChunkMetaData::builder(leaves.column(leaf));
+            statistics.iter().cloned().fold(chunk, |chunk, own| chunk.set_statistics(own)).build().unwrap()
+        };
+        let group = RowGroupMetaData::builder(Arc::clone(&leaves)).set_column_metadata(vec![chunk(0), chunk(1)]);
+        let file = FileMetaData::new(1, 0, None, None, Arc::clone(&leaves), None);
+        let mut bytes = Vec::new();
+        ParquetMetaDataWriter::new(&mut bytes, &ParquetMetaData::new(file, vec![group.build().unwrap()]))
+            .finish()
+            .unwrap();
+        let footer = scanned(footer_of(&bytes.into())).unwrap();
+        let has_min = |leaf| footer.statistics(0, leaf).is_some_and(|own| own.min_bytes_opt().is_some());
+        assert_eq!([0, 1].map(has_min), [statistics.is_some(), false]);
     }
 }
