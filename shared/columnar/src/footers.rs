@@ -22,6 +22,7 @@ use quick_cache::unsync::Cache;
 use quipu_pages::{ChunkFacts, RowGroups, ThriftError, check_footer, decode_footer};
 use quipu_spec::job::TableFormat;
 use quipu_table_base::TableError;
+use std::cell::RefCell;
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
 const FORMAT: TableFormat = TableFormat::Parquet;
@@ -80,6 +81,12 @@ static CACHE: LazyLock<Mutex<FooterCache>> = LazyLock::new(|| {
     Mutex::new(FooterCache { footers, latest: Weak::new() })
 });
 
+thread_local! {
+    /// The footer without rows of the file that the thread scanned last, and the offset at which its schema ends. The next
+    /// file usually shares it, and comparing bytes costs less than a lookup in the cache.
+    static LATEST_EMPTY: RefCell<(Weak<Footer>, usize)> = const { RefCell::new((Weak::new(), 0)) };
+}
+
 impl Footer {
     /// Returns the footer that has these bytes, and begins at `offset` of its file.
     pub(super) fn decode(bytes: &Bytes, offset: u64) -> Result<Arc<Self>, TableError> {
@@ -119,9 +126,15 @@ impl Footer {
 
     /// Reads a footer without decoding its [`Self::metadata`]. Returns `None` if it is unusual or invalid.
     pub(super) fn scan(bytes: &Bytes, offset: u64) -> Option<Self> {
-        let (row_groups, rest) = RowGroups::scan(bytes)?;
-        let rest = Bytes::from(rest);
-        let empty = Self::cached(&rest, 0, || Self::whole(&rest, 0)).ok()?;
+        let (latest, head_len) = LATEST_EMPTY.with_borrow(|(footer, len)| (footer.upgrade(), *len));
+        let (row_groups, parts) = RowGroups::scan(bytes, latest.as_ref().and_then(|own| own.bytes.get(..head_len)))?;
+        let is_equal = |own: &Arc<Self>| parts.into_iter().try_fold(&own.bytes[..], <[u8]>::strip_prefix) == Some(&[]);
+        let empty = latest.filter(is_equal).or_else(|| {
+            let rest = Bytes::from(parts.concat());
+            let empty = Self::cached(&rest, 0, || Self::whole(&rest, 0)).ok()?;
+            LATEST_EMPTY.set((Arc::downgrade(&empty), parts[0].len()));
+            Some(empty)
+        })?;
         if !row_groups.fit(empty.metadata().ok()?.file_metadata()) {
             return None;
         }
@@ -233,7 +246,8 @@ impl FooterColumns {
 /// group, followed by the number of rows.
 fn check_size(file: &RowGroups, leaves: &SchemaDescriptor, data_end: u64) -> Result<Vec<u64>, TableError> {
     let columns = leaves.num_columns();
-    let mut starts = vec![0_u64];
+    let mut starts = Vec::with_capacity(file.groups.len() + 1);
+    starts.push(0);
     let mut next = 0_u64;
     for (number, (group_rows, chunks)) in file.groups.iter().enumerate() {
         let bad = |reason: String| invalid(FORMAT, format!("row group {number}: {reason}"));

@@ -103,17 +103,21 @@ impl From<&ParquetMetaData> for RowGroups {
 }
 
 impl RowGroups {
-    /// Splits a footer into its row groups and the unchecked footer of the same file without rows. The row groups are
-    /// valid only if they [fit](Self::fit) that footer. Returns `None` for an unusual or damaged footer.
-    pub fn scan(footer: &[u8]) -> Option<(Self, Vec<u8>)> {
-        let head = schema_prefix(footer)?;
+    /// Splits a footer into its row groups and three parts that form the unchecked footer of the same file without rows.
+    /// The row groups are valid only if they [fit](Self::fit) that footer. Returns `None` for an unusual or damaged
+    /// footer. `known_head` is the first part from an earlier scan: an equal schema is not traversed again.
+    pub fn scan<'f>(footer: &'f [u8], known_head: Option<&[u8]>) -> Option<(Self, [&'f [u8]; 3])> {
+        let head = match known_head {
+            Some(known) if footer.starts_with(known) => &footer[..known.len()],
+            _ => schema_prefix(footer)?,
+        };
         let mut fields = Input::after_field(2, &footer[head.len()..]);
         let mut all = Self { rows: fields.integer_field(3, I64)?, groups: Vec::new() };
         fields.list_field(4, STRUCT, |fields| {
             let columns = all.groups.last().map_or(COLUMNS_GUESS, |(_, chunks)| chunks.len());
             fields.structure(|fields| group(fields, columns)).map(|group| all.groups.push(group))
         })?;
-        Some((all, [head, NO_ROWS, fields.rest].concat()))
+        Some((all, [head, NO_ROWS, fields.rest]))
     }
 
     /// Returns whether the scanned chunks have the types of `file`, and need no correction of their sizes.
