@@ -19,7 +19,14 @@ use quipu_spec::job::TableFormat;
 /// # Errors
 /// The file does not have this `format`, or has too many columns.
 pub fn infer_columnar(format: TableFormat, source: Source) -> Result<Inferred, TableError> {
-    let file = ColumnarFile::open(format, source)?;
+    infer_file(&ColumnarFile::open(format, source)?)
+}
+
+/// Like [`infer_columnar`], for a file that is already open.
+///
+/// # Errors
+/// As [`infer_types`].
+pub fn infer_file(file: &ColumnarFile) -> Result<Inferred, TableError> {
     Ok(inferred(file.schema()?, file.rows()))
 }
 

@@ -7,7 +7,6 @@ use super::pattern::{FileOrigin, FoundFile};
 use crate::dir::layout::dataset_dirs;
 use crate::dir::{DatasetVersion, WrittenTypes};
 use crate::error::DatasetError;
-use parking_lot::Mutex;
 use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
 use quipu_calc::table::dataset::{
     OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, declare_type, given_type, in_parallel, respell_keys,
@@ -285,13 +284,11 @@ impl PartReader<'_> {
         let is_far = files.iter().any(|(file, _)| matches!(file.origin, FileOrigin::Object(_)));
         let threads = if is_far { cores.max(OPENED_AT_ONCE) } else { cores };
         let has_failed = std::sync::OnceLock::new();
-        let latest = Mutex::new(None);
         let look = |(file, values): &Valued| -> Result<_, DatasetError> {
             let mut ready = self.prepare(file, values.clone(), false)?;
-            let Some(inferred) = self.infer_unless_empty(&ready, ROWS_OF_EACH)? else { return Ok(None) };
-            ready.close(&inferred);
+            let Some(inferred) = self.infer_part(&mut ready, ROWS_OF_EACH)? else { return Ok(None) };
             check_own_columns(file, &inferred, keys)?;
-            Ok(Some((ready, shared_schema(inferred, &latest))))
+            Ok(Some((ready, inferred)))
         };
         let looked = in_parallel(files, threads, |file| match has_failed.get() {
             Some(()) => Ok(None),
@@ -318,17 +315,6 @@ impl PartReader<'_> {
             _ => Err(DatasetError::options(format!("--file-column: the table has a column {name:?} already"))),
         }
     }
-}
-
-/// Returns the `latest` schema of a columnar file instead of `own` if they are equal, so that a dataset keeps one copy.
-fn shared_schema(mut own: Inferred, latest: &Mutex<Option<Arc<Inferred>>>) -> Arc<Inferred> {
-    if !own.schema.format.is_columnar() {
-        return Arc::new(own);
-    }
-    // Merging schemas only needs to know whether a file has rows, so files of different lengths can share a schema.
-    own.rows_seen = own.rows_seen.min(1);
-    let known = latest.lock().clone();
-    known.filter(|known| **known == own).unwrap_or_else(|| Arc::clone(latest.lock().insert(Arc::new(own))))
 }
 
 /// Returns whether the file's path has a partition directory with this key, in any letter case.

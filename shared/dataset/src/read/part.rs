@@ -11,12 +11,13 @@ use crate::cancel::Cancel;
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
 use crate::temporary::is_memory_file;
+use arrow_schema::SchemaRef;
 use parking_lot::Mutex;
-use quipu_calc::table::columnar::{Source, is_arrow_stream};
+use quipu_calc::table::columnar::{ColumnarFile, Source, infer_file, is_arrow_stream};
 use quipu_calc::table::dataset::{PartBytes, PartOpener};
 use quipu_calc::table::{
-    INFER_ROWS_MAX, InferOptions, InferRules, Inferred, TableError, TableFile, TableWarning, infer_columnar,
-    infer_with, quote_warning, read_sample, totals_warning,
+    INFER_ROWS_MAX, InferOptions, InferRules, Inferred, TableError, TableFile, TableWarning, infer_with, quote_warning,
+    read_sample, totals_warning,
 };
 use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::{CountedRows, PartLocation, TablePart};
@@ -84,17 +85,8 @@ pub(super) struct ReadyPart {
     pub(super) copy: Option<TempPath>,
     /// The background thread that writes the temporary copy, while the copy is unfinished.
     pub(super) background: Option<BackgroundCopy>,
-    /// A local Parquet file, which stays open from the detection of its format until [`Self::close`].
+    /// A local Parquet file, which stays open from the detection of its format until [`PartReader::infer_part`].
     opened: Option<PartBytes>,
-}
-
-impl ReadyPart {
-    /// Closes the file after its schema has been `inferred`, and records its row count.
-    pub(super) fn close(&mut self, inferred: &Inferred) {
-        if let Some(PartBytes::File(file)) = self.opened.take() {
-            self.part.counted = Some(CountedRows { version: file.version(), rows: inferred.rows_seen });
-        }
-    }
 }
 
 /// Opens, converts and samples the files of a table according to the read options. Its methods block.
@@ -108,6 +100,8 @@ pub(super) struct PartReader<'a> {
     rules: [Arc<InferRules>; 2],
     /// The canonical paths of the directories of the files so far.
     dirs: Mutex<HashMap<OsString, PathBuf>>,
+    /// The types and the schema of the latest columnar file.
+    latest: Mutex<Option<(SchemaRef, Arc<Inferred>)>>,
 }
 
 fn object_error(error: &io::Error) -> Option<&ObjectError> {
@@ -149,7 +143,15 @@ struct Begun {
 impl<'a> PartReader<'a> {
     pub(super) fn new(options: &'a ReadOptions, storage: SharedStorage, cancel: &'a Cancel) -> Self {
         let rules = [false, true].map(|is_sheet| Arc::new(options.infer_rules(is_sheet)));
-        Self { options, storage, cancel, copied: Arc::default(), rules, dirs: Mutex::default() }
+        Self {
+            options,
+            storage,
+            cancel,
+            copied: Arc::default(),
+            rules,
+            dirs: Mutex::default(),
+            latest: Mutex::default(),
+        }
     }
 
     /// Like [`fs::canonicalize`], but resolves each directory once, because that takes a system call for each level.
@@ -346,15 +348,53 @@ impl<'a> PartReader<'a> {
         Ok((text, facts))
     }
 
+    /// Opens a columnar file, and returns what `read` finds in its footer.
+    fn read_footer<T>(
+        &self,
+        ready: &ReadyPart,
+        read: impl FnOnce(&ColumnarFile) -> Result<T, TableError>,
+    ) -> Result<T, TableError> {
+        let bytes = ready.opened.clone().map_or_else(|| self.storage.open(&ready.part, None), Ok)?;
+        let found = ColumnarFile::open(ready.options.format, bytes.source()?).and_then(|file| read(&file));
+        // The row count of an `opened` file is used only for the version from before this read, so a change during the
+        // read is handled like a change after it.
+        if found.is_ok() && ready.opened.is_some() { found } else { bytes.check(found) }
+    }
+
+    /// Like [`Self::infer_unless_empty`], for one of many files. Closes a local Parquet file, and records its row count.
+    pub(super) fn infer_part(&self, ready: &mut ReadyPart, rows: u64) -> Result<Option<Arc<Inferred>>, DatasetError> {
+        let format = ready.options.format;
+        if !format.is_columnar() {
+            return Ok(self.infer_unless_empty(ready, rows)?.map(Arc::new));
+        }
+        let found = self.read_footer(ready, |file| Ok((self.shared_schema(format, file)?, file.rows())));
+        let (inferred, rows) = found.map_err(|error| DatasetError::Table(error.in_part(&ready.part.name)))?;
+        if let Some(PartBytes::File(file)) = ready.opened.take() {
+            ready.part.counted = Some(CountedRows { version: file.version(), rows });
+        }
+        Ok(Some(inferred))
+    }
+
+    /// Returns the schema of a columnar file. Consecutive files with equal types share one copy.
+    fn shared_schema(&self, format: TableFormat, file: &ColumnarFile) -> Result<Arc<Inferred>, TableError> {
+        // Merging schemas only needs to know whether a file has rows, so files of different lengths can share a schema.
+        let rows_seen = file.rows().min(1);
+        if let Some((types, known)) = &*self.latest.lock()
+            && (known.schema.format, known.rows_seen, types) == (format, rows_seen, file.types())
+        {
+            return Ok(Arc::clone(known));
+        }
+        let mut own = infer_file(file)?;
+        own.rows_seen = rows_seen;
+        Ok(Arc::clone(&self.latest.lock().insert((Arc::clone(file.types()), Arc::new(own))).1))
+    }
+
     /// Infers the schema of one file. For a text file, about `rows` rows are sampled.
     pub(super) fn infer(&self, ready: &ReadyPart, rows: u64) -> Result<Inferred, TableError> {
-        let bytes = ready.opened.clone().map_or_else(|| self.storage.open(&ready.part, None), Ok)?;
         if ready.options.format.is_columnar() {
-            let inferred = infer_columnar(ready.options.format, bytes.source()?);
-            // The row count of an `opened` file is used only for the version from before this read, so a change
-            // during the read is handled like a change after it.
-            return if inferred.is_ok() && ready.opened.is_some() { inferred } else { bytes.check(inferred) };
+            return self.read_footer(ready, infer_file);
         }
+        let bytes = self.storage.open(&ready.part, None)?;
         let source = Arc::new(bytes.source()?);
         let (head, is_whole) = read_sample(Arc::clone(&source).reader(), ready.options, rows)?;
         let rules = Arc::clone(&self.rules[usize::from(ready.sheet.is_some())]);
@@ -443,4 +483,26 @@ fn other_kind(head: &[u8]) -> Option<&'static str> {
     known.or_else(|| {
         is_binary().then_some("neither text nor a columnar file; if it is UTF-16, give --encoding utf-16le")
     })
+}
+
+#[test]
+fn shared_schemas_equal_those_of_single_files() {
+    use arrow_array::{ArrayRef, Int64Array, RecordBatch};
+    let (options, cancel) = (ReadOptions::default(), Cancel::default());
+    let reader = PartReader::new(&options, SharedStorage::for_user(&options.limits), &cancel);
+    let schemas = [("a", 2), ("a", 3), ("a", 0), ("é", 0), ("é", 1), ("a", 1)].map(|(name, rows)| {
+        let column: ArrayRef = Arc::new(Int64Array::from(vec![7; rows]));
+        let batch = RecordBatch::try_from_iter([(name, column)]).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut writer = parquet::arrow::ArrowWriter::try_new(&file, batch.schema(), None).unwrap();
+        writer.write(&batch).unwrap();
+        writer.close().unwrap();
+        let mut ready = reader.prepare(&FoundFile::at(file.path().into()), Vec::new(), false).unwrap();
+        let shared = reader.infer_part(&mut ready, 1).unwrap().unwrap();
+        assert_eq!(shared.schema, reader.infer(&ready, 1).unwrap().schema);
+        assert_eq!(shared.rows_seen > 0, rows > 0);
+        assert_eq!(ready.part.counted.unwrap().rows, rows as u64);
+        shared
+    });
+    assert!(Arc::ptr_eq(&schemas[0], &schemas[1]));
 }
