@@ -103,14 +103,10 @@ impl DirectColumn {
         let groups = self.file.groups_of(rows);
         match self.stored {
             _ if covers(&self.gaps, rows) => Ok(true),
-            DataType::Date32 | DataType::Timestamp(..) => {
-                Ok(self.file.metadata()?.row_groups()[groups].iter().all(|group| {
-                    let statistics = group.column(self.leaf).statistics();
-                    statistics
-                        .and_then(|all| ends(all, &self.stored))
-                        .is_some_and(|ends| ends.iter().all(is_valid_moment))
-                }))
-            }
+            DataType::Date32 | DataType::Timestamp(..) => Ok(groups.into_iter().all(|group| {
+                let ends = self.file.footer.statistics(group, self.leaf).and_then(|all| ends(&all, &self.stored));
+                ends.is_some_and(|ends| ends.iter().all(is_valid_moment))
+            })),
             _ if self.storage != Storage::Text => Ok(true),
             _ if groups.len() != 1 || self.gaps.iter().any(|gap| gap.contains(&rows.start)) => Ok(false),
             _ => self.guarded(|this| Ok(this.open(groups.start)?.longest_text_bound() <= STRING_CELL_BYTES_MAX as u64)),
