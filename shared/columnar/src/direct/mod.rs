@@ -24,6 +24,10 @@ use std::sync::Arc;
 
 pub(super) use output::OutputColumn;
 
+/// Maximum total size of the chunks that are read together under a predicate, which may leave no row that needs most of
+/// them. Copying this much takes about as long as a few system calls.
+const FILTERED_CHUNKS_BYTES_MAX: u64 = 64 * 1024;
+
 /// A reader of one column over the rows of a shard.
 pub(super) struct DirectColumn {
     file: Arc<ParquetFile>,
@@ -87,10 +91,15 @@ impl DirectColumn {
     }
 
     /// Reads the chunks of `columns`, which cover the same rows of a file, if they are small and in one row group.
-    pub(super) fn read_together<'c>(columns: impl Iterator<Item = &'c mut Self>) {
+    pub(super) fn read_together<'c>(columns: impl Iterator<Item = &'c mut Self>, has_predicate: bool) {
         let columns = Vec::from_iter(columns.filter(|column| column.groups.len() == 1 && column.chunk.is_none()));
         let [Self { file, groups, charges, .. }, _, ..] = &columns[..] else { return };
         let mut chunks = Vec::from_iter(columns.iter().map(|column| *file.chunk(groups.start, column.leaf)));
+        if has_predicate
+            && chunks.iter().map(|chunk| chunk.len).fold(0, u64::saturating_add) > FILTERED_CHUNKS_BYTES_MAX
+        {
+            return;
+        }
         chunks.sort_unstable_by_key(|chunk| chunk.start);
         if let Some(source) = small_chunks(file.source(), &chunks, true, charges) {
             columns.into_iter().for_each(|column| column.source = source.clone());
@@ -125,7 +134,9 @@ impl DirectColumn {
 
     /// Returns whether the rest of the column is in memory.
     pub(super) fn is_in_memory(&self) -> bool {
-        self.chunk.as_ref().is_some_and(|(group, chunk)| group + 1 == self.groups.end && chunk.is_in_memory())
+        let is_copied = !std::ptr::eq(&*self.source.0, self.file.source());
+        is_copied
+            || self.chunk.as_ref().is_some_and(|(group, chunk)| group + 1 == self.groups.end && chunk.is_in_memory())
     }
 
     /// Replaces `values` and `nulls` with the cells of `rows`, or only the cells at `offsets` within `rows`. Successive

@@ -82,9 +82,8 @@ impl ColumnSources {
             needs_all_rows[*slot] |= input.is_none();
             inputs.push(input);
         }
-        // A predicate may leave no row for which the other columns are needed.
-        if plan.predicates.is_empty() {
-            DirectColumn::read_together(inputs.iter_mut().flatten());
+        if gaps.is_empty() {
+            DirectColumn::read_together(inputs.iter_mut().flatten(), !plan.predicates.is_empty());
         }
         let mut left = Vec::new();
         let source = |(slot, needs_all_rows): (usize, bool)| {

@@ -1,6 +1,7 @@
 //! Tests that readers of the same pages share their work.
 
 use super::*;
+use crate::{ColumnBounds, RowPredicate};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use parking_lot::Mutex;
@@ -89,4 +90,33 @@ fn successive_scans_read_in_opposite_orders_and_fail_alike() {
         let error = first_block(&bytes).unwrap_err().to_string();
         assert!(error.contains("column \"a\""), "{error}");
     }
+}
+
+#[derive(Debug)]
+struct HasId;
+
+impl RowPredicate for HasId {
+    fn columns(&self) -> &[usize] {
+        &[0]
+    }
+
+    fn excludes(&self, bounds: &[ColumnBounds]) -> bool {
+        bounds == [ColumnBounds::Null]
+    }
+}
+
+#[test]
+fn small_chunks_are_read_together_under_a_predicate() {
+    let bytes = written(&table(700), writer_settings(700).remove(1));
+    let (schema, mut stored) = (schema(&bytes), tempfile::tempfile().unwrap());
+    std::io::Write::write_all(&mut stored, &bytes).unwrap();
+    let file = ColumnarFile::open(schema.format, Source::file(stored.try_clone().unwrap()).unwrap()).unwrap();
+    let (wanted, decode, predicates) = (&[0, 4, 6, 9, 10], Decode::Wanted, &[Arc::new(HasId) as _]);
+    let request = RowsRequest { wanted, decode, kept: None, whole_blocks: true, rows: 0..700, predicates };
+    let memory = RunMemory::new(ByteBudget::new("none", u64::MAX));
+    let (mut reader, mut block) = (file.read(&schema, request, &memory, &Arc::default()).unwrap(), Block::default());
+    stored.set_len(0).unwrap();
+    reader.next_block(&mut block).unwrap();
+    let expected = read(&bytes, &schema, wanted, decode, 0, 700).remove(0);
+    assert_eq!((block.columns, block.nulls), (expected.columns, expected.nulls));
 }
