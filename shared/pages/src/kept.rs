@@ -1,9 +1,11 @@
 //! A cache of a file's decoded pages and record batches. A shard often begins in the page or batch in which the
-//! previous shard ended.
+//! previous shard ended, and a column that a shard both filters and outputs has two decoders.
 
+use super::headers::PageFacts;
 use arrow_array::RecordBatch;
 use parking_lot::Mutex;
 use parquet::column::page::Page;
+use parquet::errors::Result;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::KeptMemory;
 use std::collections::VecDeque;
@@ -12,6 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum number of cached pages or record batches: enough for one page per column for a few concurrent shards.
 const PARTS_KEPT_MAX: usize = 64;
+
+pub(super) type ChargedPage = (Page, Arc<Charge>);
 
 /// A decoded page or record batch, with its charge to the memory budget.
 #[derive(Clone, Debug)]
@@ -57,6 +61,26 @@ impl KeptPages {
         let at = parts.iter().position(|entry| entry.offset == offset)?;
         parts[at].rows_left = parts[at].rows_left.saturating_sub(rows);
         if parts[at].rows_left == 0 { parts.remove(at).map(|entry| entry.part) } else { Some(parts[at].part.clone()) }
+    }
+
+    /// Returns a page for one of the two decoders of a column. Keeps only the dictionary page and the data page of the
+    /// decoder that is ahead, whose memory charge already covers them.
+    pub(super) fn latest_or_read(
+        &self,
+        facts: PageFacts,
+        read: impl FnOnce() -> Result<ChargedPage>,
+    ) -> Result<ChargedPage> {
+        let is_alike =
+            |entry: &KeptPart| matches!(&entry.part, Decoded::Page(page, _) if page.is_data_page() == facts.is_data);
+        self.parts.lock().retain(|entry| !is_alike(entry) || entry.offset >= facts.offset);
+        if let Some(Decoded::Page(page, charge)) = self.get(facts.offset) {
+            return Ok((page, charge));
+        }
+        let (page, charge) = read()?;
+        if !self.parts.lock().iter().any(is_alike) {
+            self.keep(facts.offset, Decoded::Page(page.clone(), Arc::clone(&charge)));
+        }
+        Ok((page, charge))
     }
 
     /// Caches a page or record batch, and evicts the oldest entry if the cache is full.

@@ -12,8 +12,7 @@ use super::deltas::wrapped_deltas;
 use super::general;
 use super::groups::ChunkFacts;
 use super::headers::{PageFacts, walk};
-use super::kept::Decoded;
-use super::latest::{ChargedPage, LatestPages};
+use super::kept::{ChargedPage, Decoded, KeptPages};
 use super::layout::PageLayout;
 use super::levels::{longest_record, longest_text};
 use super::literals::{LiteralReader, TAG_BYTES_MAX};
@@ -113,7 +112,7 @@ pub struct CheckedPages {
     levels: [i16; 2],
     value_bytes: u64,
     charges: Arc<PageCharges>,
-    latest: Option<Arc<LatestPages>>,
+    latest: Option<Arc<KeptPages>>,
     /// The headers of the pages that have been neither read nor skipped, in file order.
     ahead: VecDeque<PageFacts>,
     /// A dictionary page that was skipped, and that the decoder may request later.
@@ -178,8 +177,9 @@ impl CheckedPages {
         self
     }
 
-    /// Shares the pages with another reader of the same rows of the column, if `latest` is given.
-    pub fn sharing(self, latest: Option<Arc<LatestPages>>) -> Self {
+    /// Shares the pages with another reader of the same rows of the column, if `latest` is given. Only these
+    /// two readers may use that cache.
+    pub fn sharing(self, latest: Option<Arc<KeptPages>>) -> Self {
         Self { latest, ..self }
     }
 
@@ -203,7 +203,7 @@ impl CheckedPages {
     /// Returns a page, and keeps its memory charged to the budget for as long as a decoder uses it.
     fn decode(&mut self, facts: PageFacts) -> Result<Page> {
         let read = || self.read(facts).inspect(|(_, charge)| self.charges.hold(Arc::clone(charge)));
-        let (page, charge) = self.latest.as_ref().map_or_else(read, |latest| latest.get_or_read(facts, read))?;
+        let (page, charge) = self.latest.as_ref().map_or_else(read, |latest| latest.latest_or_read(facts, read))?;
         if !facts.is_data {
             self._dictionary_charge = Some(charge);
         }

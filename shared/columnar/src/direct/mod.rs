@@ -14,7 +14,7 @@ use arrow_schema::DataType;
 use parquet::basic::{Encoding, EncodingMask};
 use quipu_kernel::columns::make_canonical;
 use quipu_pages::{
-    CheckedPages, ChunkReader, DecodedCells, LatestPages, PageCharges, SharedSource, Storage, small_chunks,
+    CheckedPages, ChunkReader, DecodedCells, KeptPages, PageCharges, SharedSource, Storage, small_chunks,
 };
 use quipu_spec::block::Column;
 use quipu_spec::job::{TableColumn, TableFormat};
@@ -46,7 +46,7 @@ pub(super) struct DirectColumn {
     gaps: Arc<[Range<u64>]>,
     charges: Arc<PageCharges>,
     /// The pages that are shared with the column's other reader, if it has two.
-    latest: Option<Arc<LatestPages>>,
+    latest: Option<Arc<KeptPages>>,
     /// The open column chunk, with the number of its row group.
     chunk: Option<(usize, ChunkReader)>,
 }
@@ -59,7 +59,7 @@ impl DirectColumn {
         index: usize,
         (rows, gaps): (&Range<u64>, &Arc<[Range<u64>]>),
         charges: &Arc<PageCharges>,
-        latest: Option<Arc<LatestPages>>,
+        latest: Option<Arc<KeptPages>>,
     ) -> Option<Self> {
         let (leaf, stored) = (file.leaf_of(index)?, file.types().fields().get(index)?.data_type().clone());
         let storage = Storage::for_column(&file.leaves().columns()[leaf], &stored)?;
