@@ -7,7 +7,6 @@ use super::guard::invalid;
 use super::parquet_file::ParquetFile;
 use super::{ColumnarFile, parquet_schemas, with_parquet_units};
 use arrow_schema::{DataType, SchemaRef};
-use bytes::Bytes;
 use parquet::basic::{Compression, Encoding, Type};
 use parquet::column::writer::ColumnCloseResult;
 use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
@@ -115,13 +114,19 @@ impl ChunkCopy {
         self.leaves.iter().flatten().map(|leaf| self.file.chunk(group, *leaf).len).sum()
     }
 
-    /// Reads the input chunk for an output column. Returns `None` if the column is not copied.
-    pub fn chunk(&self, group: usize, column: usize) -> Result<Option<(Bytes, ColumnChunkMetaData)>, TableError> {
+    /// Appends the input chunk for an output column to `out`. Returns `None` if the column is not copied.
+    pub fn append_chunk(
+        &self,
+        group: usize,
+        column: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<ColumnChunkMetaData>, TableError> {
         let Some(leaf) = self.leaves[column] else { return Ok(None) };
         let chunk = self.file.metadata()?.row_group(group).column(leaf);
         let (start, len) = chunk.byte_range();
-        let bytes = self.file.source().read(start, len as usize)?;
-        let dictionary_bytes = quipu_pages::check_chunk(&bytes, chunk).map_err(|damage| {
+        let first = out.len();
+        self.file.source().append_to(out, start, len as usize)?;
+        let dictionary_bytes = quipu_pages::check_chunk(&out[first..], chunk).map_err(|damage| {
             invalid(TableFormat::Parquet, format_args!("column {:?} has {damage}", chunk.column_path().string()))
         })?;
         // Recompute the page offsets. Older versions of parquet-mr declare no dictionary page offset, and store the
@@ -131,7 +136,7 @@ impl ChunkCopy {
             .into_builder()
             .set_dictionary_page_offset((dictionary_bytes > 0).then_some(start.cast_signed()))
             .set_data_page_offset((start + dictionary_bytes as u64).cast_signed());
-        Ok(Some((bytes, chunk.build().map_err(|error| invalid(TableFormat::Parquet, error))?)))
+        chunk.build().map(Some).map_err(|error| invalid(TableFormat::Parquet, error))
     }
 }
 

@@ -116,7 +116,7 @@ impl Rows for CopyingRows {
     fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError> {
         let Some(batch) = &self.batch else { return Ok(()) };
         let rows = block.first_row..block.first_row + block.len as u64;
-        // Charge the copied column chunks twice, because each is in memory twice while it is appended to the output.
+        // Charge the copied column chunks twice, because a remote one is in memory twice while it is appended.
         let bytes = COPIES_WRITTEN * written_bytes(batch, values) + 2 * self.writer.copied_bytes(rows.end);
         self.memory.grow(&mut self.charge, bytes)?;
         out.append(|out| {

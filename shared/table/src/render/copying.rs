@@ -8,7 +8,6 @@ use super::{OutputColumns, parquet::begin_part};
 use crate::TableError;
 use arrow_array::RecordBatch;
 use arrow_schema::Schema;
-use bytes::Bytes;
 use parquet::arrow::add_encoded_arrow_schema_to_metadata;
 use parquet::errors::ParquetError;
 use quipu_columnar::{ChunkCopy, Codec, parquet_schemas};
@@ -92,11 +91,11 @@ impl CopyingWriter {
     }
 
     fn write_group(&mut self, group: usize, rows: u64, out: &mut Vec<u8>) -> Result<(), CopyError> {
-        let (mut encoded_bytes, mut encoded) = (Bytes::new(), Vec::new());
+        let (mut encoded_bytes, mut encoded) = (Vec::new(), Vec::new());
         if let Some(open) = self.open.take() {
             let (file, footer) = open.finish()?;
             encoded = footer.row_groups().iter().flat_map(|group| group.columns().to_vec()).collect();
-            encoded_bytes = file.into();
+            encoded_bytes = file;
         }
         // Reserve space for the footer too, so that appending it does not reallocate `out` and copy the column chunks
         // again.
@@ -112,15 +111,15 @@ impl CopyingWriter {
         out.extend_from_slice(MAGIC);
         let mut chunks = Vec::new();
         for (column, leaf) in leaves.columns().iter().enumerate() {
-            let (bytes, chunk) = match self.copy.chunk(group, column)? {
-                Some((bytes, chunk)) => (bytes, chunk),
+            let chunk = match self.copy.append_chunk(group, column, out)? {
+                Some(chunk) => chunk,
                 None => {
                     let chunk = encoded.next().ok_or_else(|| ParquetError::General("a column is missing".into()))?;
                     let (start, len) = chunk.byte_range();
-                    (encoded_bytes.slice(start as usize..(start + len) as usize), chunk.clone())
+                    out.extend_from_slice(&encoded_bytes[start as usize..][..len as usize]);
+                    chunk.clone()
                 }
             };
-            out.extend_from_slice(&bytes);
             chunks.push(copied_chunk(&chunk, leaf)?);
         }
         let mut footer = FooterWriter::new(leaves.root_schema_ptr(), properties)?;
