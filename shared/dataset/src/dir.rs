@@ -10,12 +10,14 @@ pub(crate) mod layout;
 mod listing;
 mod manifest;
 mod publish;
+mod strays;
 
 pub(crate) use abort::marked_runs;
 pub use committed::DatasetVersion;
 pub(crate) use committed::{CommittedFiles, WrittenTypes};
 pub(crate) use listing::{Selection, StoredFile};
 pub(crate) use manifest::{DatasetRun, Manifest};
+pub(crate) use strays::{StrayFile, StrayFiles};
 
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;

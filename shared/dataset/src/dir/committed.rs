@@ -1,7 +1,7 @@
 //! Manifest lookups for readers: which files are committed, in which version, and with which types.
 
 use super::layout::{absolute, dataset_dirs};
-use super::{DatasetDir, Manifest};
+use super::{DatasetDir, Manifest, StrayFiles};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
 use quipu_node::files::SharedDirs;
@@ -119,6 +119,16 @@ impl CommittedFiles {
             }
         }
         Ok(found)
+    }
+
+    /// Returns a warning about a file for which [`Self::has`] has returned false.
+    pub(crate) fn stray_warning(&self, name: &str) -> Option<String> {
+        let path = absolute(name);
+        dataset_dirs(&path).into_iter().find_map(|root| {
+            let manifest = &self.by_dir.get(root)?.as_ref()?.manifest;
+            let (message, hint) = StrayFiles::new(manifest).classify(&path[root.len()..])?.describe(name);
+            Some(format!("{message}; {hint}"))
+        })
     }
 
     pub(crate) fn has_any(&mut self, paths: impl Iterator<Item = String>) -> Result<bool, DatasetError> {

@@ -4,7 +4,7 @@
 //! ended, and the manifest never again lists a file of an ended run that it omits.
 
 use super::layout::{abort_marker, commit_marker, is_final_path, is_run_path, staged_path};
-use super::{DatasetDir, Manifest, Selection, StoredFile};
+use super::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::dataset::in_parallel;
@@ -21,7 +21,8 @@ const UPLOADS_AT_ONCE: usize = 4;
 /// The files that could not be published or removed, by their relative paths.
 pub(crate) type FileFailures = Vec<(String, DatasetError)>;
 
-/// Decides which files are leftovers: files of ended or aborted runs that the manifest does not list.
+/// Decides which files are leftovers: files of ended or aborted runs that the manifest does not list, under any
+/// partition.
 pub(super) struct Leftovers<'m> {
     /// The IDs of the runs that the manifest records as committed, overwritten or aborted.
     recorded: HashSet<&'m str>,
@@ -31,12 +32,14 @@ pub(super) struct Leftovers<'m> {
     fenced: &'m [String],
     /// The final path and the staged path of every file that the manifest lists.
     kept: HashSet<String>,
+    strays: StrayFiles<'m>,
 }
 
 impl<'m> Leftovers<'m> {
     pub(super) fn new(manifest: &'m Manifest, fenced: &'m [String]) -> Self {
         let kept = manifest.paths().flat_map(|path| [path.to_owned(), staged_path(path)]).collect();
-        Self { recorded: manifest.ended_runs(), identities: manifest.identities(), fenced, kept }
+        let strays = StrayFiles::new(manifest);
+        Self { recorded: manifest.ended_runs(), identities: manifest.identities(), fenced, kept, strays }
     }
 
     pub(super) fn is_recorded(&self, run: &str) -> bool {
@@ -45,7 +48,7 @@ impl<'m> Leftovers<'m> {
 
     pub(super) fn contains(&self, path: &str) -> bool {
         let Some(run) = run_of(path) else { return false };
-        if self.kept.contains(path) {
+        if self.kept.contains(path) || matches!(self.strays.classify(path), Some(StrayFile::Moved(_))) {
             return false;
         }
         self.is_recorded(run) || (self.fenced.iter().any(|id| id == run) && path != abort_marker(run))

@@ -30,8 +30,13 @@ fn is_inaccessible(error: &DatasetError) -> bool {
 
 pub(super) fn unfinished(name: &str) -> DatasetError {
     DatasetError::InvalidData {
-        message: format!("{name} belongs to a dataset without a manifest: its run has not ended, or failed"),
-        hint: Some("wait for it, or name the files one by one; `quipu dataset clean --without-manifest` removes them"),
+        message: format!(
+            "{name} belongs to a dataset without a manifest: it was copied or linked without `_quipu/`, or its run \
+             has not ended or has failed"
+        ),
+        hint: Some(
+            "name the files one by one, or wait for the run; `quipu dataset clean --without-manifest` deletes the files",
+        ),
     }
 }
 
@@ -47,7 +52,7 @@ impl<'s> DatasetSnapshot<'s> {
         pattern: &FilePattern,
         listing: Listing,
     ) -> Result<Option<Vec<FoundFile>>, DatasetError> {
-        let (base, mut kept) = (absolute(&pattern.dir), Vec::new());
+        let (base, mut kept, mut dropped) = (absolute(&pattern.dir), Vec::new(), Vec::new());
         let mut roots = BTreeSet::from_iter(listing.datasets.iter().map(|below| format!("{base}{below}")));
         roots.extend(enclosing_dirs(&base).into_iter().map(str::to_owned));
         for file in listing.files {
@@ -55,6 +60,8 @@ impl<'s> DatasetSnapshot<'s> {
                 || self.manifests.has(&file.name)?.ok_or_else(|| unfinished(&file.name))?
             {
                 kept.push(file);
+            } else {
+                dropped.push(file.name);
             }
         }
         let found: HashSet<&str> = kept.iter().filter_map(|file| file.name.strip_prefix(&pattern.dir)).collect();
@@ -76,6 +83,10 @@ impl<'s> DatasetSnapshot<'s> {
                 return Ok(None);
             };
             located.extend(files);
+        }
+        // While a commit has not published all its files, it may not have removed the replaced ones either.
+        if located.is_empty() {
+            self.warnings.extend(dropped.iter().min().and_then(|name| self.manifests.stray_warning(name)));
         }
         for file in &located {
             self.manifests.has(&file.name)?;

@@ -3,12 +3,13 @@
 
 use super::DatasetWriter;
 use crate::dir::layout::{MANIFEST, is_final_path, is_hidden, partition_key};
-use crate::dir::{DatasetDir, Manifest, Selection, StoredFile};
+use crate::dir::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
 use crate::read::format_of_extension;
 use quipu_calc::table::dataset::in_parallel;
 use quipu_node::objects::is_url;
 use quipu_spec::dataset::{CommitMode, directory_of};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The number of ancestor directories whose manifests are requested from an object store concurrently.
@@ -149,22 +150,29 @@ impl DatasetWriter {
 
     /// Finds the tables among `files` that the manifest does not list, and returns the most severe overlap.
     fn other_files(&self, earlier: &Manifest, files: &[StoredFile]) -> Result<Option<Overlap>, DatasetError> {
-        let ended = earlier.ended_runs();
-        let is_own = |file: &StoredFile| is_final_path(&file.path) && file.run().is_some_and(|run| ended.contains(run));
-        if files.iter().all(|file| file.path == MANIFEST || is_own(file)) {
+        let listed: HashSet<&str> = earlier.paths().chain([MANIFEST]).collect();
+        if files.iter().all(|file| listed.contains(file.path.as_str())) {
             return Ok(None);
         }
         // Read the manifest again after the listing, so that it includes the run of every published file that was
         // listed.
         let manifest = self.dir.manifest()?.manifest;
-        let mut known = manifest.ended_runs();
-        known.insert(&self.run.id);
+        let strays = StrayFiles::new(&manifest);
+        // While a commit has not published all its files, it may not have removed the replaced ones either.
+        let visible: HashSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
+        let is_publishing = manifest.paths().any(|path| !visible.contains(path));
         let nested = files.iter().filter_map(|file| file.path.strip_suffix(MANIFEST)).filter(|root| !root.is_empty());
         let (nested, replaces) = (Vec::from_iter(nested), self.replaces());
         let own_extension = format!("{:?}", self.splitter.format).to_lowercase();
         let classify = |file: &StoredFile| {
             let name = &file.path[directory_of(&file.path).len()..];
-            let is_known = is_final_path(&file.path) && file.run().is_some_and(|run| known.contains(run));
+            let stray = strays.classify(&file.path);
+            let is_known = match stray {
+                None => is_final_path(&file.path),
+                Some(StrayFile::Moved(_)) => self.mode == CommitMode::Overwrite,
+                Some(StrayFile::Replaced) => is_publishing || replaces(&file.path),
+                Some(StrayFile::Unknown) => file.run() == Some(&self.run.id),
+            };
             if is_known || file.bytes == 0 || file.path.ends_with(MANIFEST) || !is_table(name) {
                 return None;
             }
@@ -175,18 +183,20 @@ impl DatasetWriter {
                 _ => Severity::Warning,
             };
             let (root, whole) = (&self.dir.root, self.dir.at(&file.path));
-            Some(match nested.iter().find(|inner| file.path.starts_with(**inner)) {
-                Some(inner) => Overlap {
+            Some(match (nested.iter().find(|inner| file.path.starts_with(**inner)), stray) {
+                (Some(inner), _) => Overlap {
                     severity,
                     message: format!("{root}{inner} is another dataset, whose rows would be read with those in {root}"),
                     hint: "move or remove it, or write to another directory",
                 },
-                None if is_final_path(&file.path) => Overlap {
-                    severity: Severity::Warning,
-                    message: format!("{whole} is of a run that was not committed, and other programs read its rows"),
-                    hint: "`quipu dataset clean` removes it",
-                },
-                None => Overlap {
+                (None, Some(stray)) => {
+                    // Replacing only one of a moved file's two partitions would lose or duplicate its rows.
+                    let is_split =
+                        matches!(stray, StrayFile::Moved(listed) if replaces(listed) != replaces(&file.path));
+                    let (message, hint) = stray.describe(&whole);
+                    Overlap { severity: if is_split { Severity::Error } else { Severity::Warning }, message, hint }
+                }
+                (None, None) => Overlap {
                     severity,
                     message: format!(
                         "{whole} is not part of the dataset: it is never replaced, and is read with the new rows"
