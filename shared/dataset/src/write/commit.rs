@@ -5,7 +5,7 @@ use super::DatasetWriter;
 use super::enums::keeps_rows;
 use super::overlap::NearbyData;
 use crate::dir::layout::{PRIVATE_DIR, commit_marker, partition_key, staged_path};
-use crate::dir::{COMMIT_TRIES_MAX, Manifest, Selection, StoredFile, back_off, marked_runs};
+use crate::dir::{COMMIT_TRIES_MAX, DatasetRun, Manifest, Selection, StoredFile, back_off, marked_runs};
 use crate::error::DatasetError;
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::columnar::same_name;
@@ -38,6 +38,7 @@ impl DatasetWriter {
         self.manifest_after(&manifest)?;
         let mut warnings = self.check_overlap(&manifest, &nearby?)?;
         warnings.extend(self.column_warning(&manifest));
+        warnings.extend(self.precision_warning(&manifest));
         // Workers test conditional writes themselves. If this client were killed during that test, no job would exist
         // to remove the test's object.
         if self.options.direct && !self.is_on_worker {
@@ -70,7 +71,7 @@ impl DatasetWriter {
         if !keeps_rows(self.mode) || self.is_on_worker {
             return None;
         }
-        let latest = manifest.runs.iter().rfind(|run| !run.files.is_empty())?;
+        let latest = manifest.runs.iter().rfind(|run| run.files.iter().any(|file| file.rows > 0))?;
         let (root, old, new) = (&self.dir.root, &latest.columns, self.planned_types());
         if old.is_empty() || new.is_empty() {
             return None;
@@ -150,6 +151,14 @@ impl DatasetWriter {
         // type.
         let is_bytes = |ty: &String| matches!(ty.as_str(), "Binary" | "LargeBinary" | "BinaryView");
         run.columns.retain(|name, _| !self.run.types.get(name).is_some_and(is_bytes));
+        // The types of earlier files without rows may be only guesses, which other programs would apply to the new rows.
+        let is_guess = |old: &DatasetRun| {
+            (&old.types, &old.columns) != (&run.types, &run.columns)
+                && matches!(&old.files[..], [file] if file.rows == 0)
+        };
+        if run.files.iter().any(|file| file.rows > 0) && new.runs.iter().any(is_guess) {
+            new.remove_files(|file| file.rows == 0);
+        }
         match self.check_types(&new) {
             // The types conflict, but the run has no rows, so its types may be only guesses. Drop the types and the
             // run's empty file instead of failing.
@@ -177,7 +186,8 @@ impl DatasetWriter {
 
     /// Fails if one of this run's column types cannot be read together with the same column of the runs in `kept`.
     fn check_types(&self, kept: &Manifest) -> Result<(), DatasetError> {
-        let stored_types: BTreeSet<_> = kept.runs.iter().flat_map(|run| &run.types).collect();
+        let stored_types: BTreeSet<_> =
+            kept.runs.iter().filter(|run| !run.files.is_empty()).flat_map(|run| &run.types).collect();
         for (name, old) in stored_types {
             let respelled = || self.run.types.iter().find(|(own, _)| same_name(own, name)).map(|(_, new)| new);
             if let Some(new) = self.run.types.get(name).or_else(respelled).filter(|new| !are_read_together(old, new)) {

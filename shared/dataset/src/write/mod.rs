@@ -9,6 +9,7 @@ mod enums;
 mod late;
 mod overlap;
 mod partitions;
+mod precision;
 mod repeat;
 pub mod split;
 mod text_file;
@@ -344,11 +345,15 @@ impl DatasetWriter {
     /// Returns the formula type of each output column, found by compiling the job for Parquet output. The map is empty
     /// for groups that are written as text, whose types readers infer.
     fn planned_types(&self) -> BTreeMap<String, String> {
-        let spec = JobSpec { format: RowFormat::Parquet, sink: None, ..self.spec.clone() };
-        let program = JobProgram::compile(&spec, &self.limits, TierChoice::Auto).ok();
         let has_types = !self.spec.reduces() || self.spec.format == RowFormat::Parquet;
-        let header = if has_types { program.and_then(|program| empty_results(&program).ok()) } else { None };
+        let header = if has_types { self.planned_header() } else { None };
         header.and_then(|header| column_types(&header).ok()).unwrap_or_default()
+    }
+
+    /// Returns the job's results as Parquet, without rows.
+    fn planned_header(&self) -> Option<Vec<u8>> {
+        let spec = JobSpec { format: RowFormat::Parquet, sink: None, ..self.spec.clone() };
+        empty_results(&JobProgram::compile(&spec, &self.limits, TierChoice::Auto).ok()?).ok()
     }
 
     fn write_files(&mut self, results: impl BufRead) -> Result<(), DatasetError> {
