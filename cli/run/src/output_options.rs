@@ -6,6 +6,7 @@ use crate::output::capture::Capture;
 use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
 use crate::output::encoder::{Encoder, compressed, for_reductions, for_rows};
+use crate::warnings::warn_of_output_file;
 use crate::{Context, Session, Terminal};
 use quipu_calc::table::columnar::Codec;
 use quipu_dataset::encode::{self, CellType, FormulaCells, Warn};
@@ -119,12 +120,13 @@ impl OutputOptions {
     }
 
     /// Opens the output file, standard output or the capture buffer. Refuses to write a binary `format` to a terminal.
-    pub(crate) fn open(&self, format: Format) -> Result<Destination, Failure> {
+    pub(crate) fn open(&self, ui: &Terminal, format: Format) -> Result<Destination, Failure> {
         if self.file().is_none()
             && let Some(capture) = self.capture.clone()
         {
             return Ok(Destination::Captured(Vec::new(), capture));
         }
+        warn_of_output_file(ui, self.file());
         let out = Destination::open(self.file())?;
         if out.is_terminal() {
             refuse_binary(format)?;
@@ -140,7 +142,7 @@ impl OutputOptions {
         format: Format,
         types: &'static [CellType],
     ) -> Result<Destination, Failure> {
-        let out = self.open(format)?;
+        let out = self.open(ui, format)?;
         Ok(match format {
             Format::Xlsx => Destination::Encoded(encode::xlsx_of_csv(types, self.warn(ui)), Box::new(out)),
             _ if self.rewrites_csv(format) => Destination::Encoded(self.delimited(ui, format, b','), Box::new(out)),

@@ -6,7 +6,7 @@ use crate::output::destination::Destination;
 use crate::rows::RowsPlan;
 use crate::runner::JobOptions;
 use crate::signals::blocking;
-use crate::{Session, runner};
+use crate::{Session, runner, warnings};
 use quipu_dataset::words_of;
 use quipu_plan::{JobTables, OpenTable};
 use quipu_spec::job::{JobSpec, OnError};
@@ -45,6 +45,7 @@ impl RejectOptions {
         args: &JobOptions,
     ) -> Result<(), Failure> {
         let Some(table) = &tables.table else { return plan.run(session, spec, args).await };
+        warnings::warn_of_output_file(&session.ui, self.rejects.as_deref());
         let out = self.rejects.as_deref().map(|path| Destination::open(Some(path))).transpose()?;
         session.signals.leftover(out.as_ref().and_then(Destination::temporary));
         let ended = plan.run_to_end(session, spec.clone(), args).await;

@@ -34,7 +34,7 @@ impl OutputOptions {
             format.for_text("reductions")?;
         }
         // Report an unwritable output now, because the encoder may have to wait for the job's start.
-        let mut out = self.open(format)?;
+        let mut out = self.open(&session.ui, format)?;
         session.signals.leftover(out.temporary());
         let mut encoder = self.result_encoder(session, id, spec, stored, format).await?;
         if let Some(selector) = selector {

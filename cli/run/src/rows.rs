@@ -162,9 +162,6 @@ impl RowsPlan {
         // same warnings as for CSV.
         let is_converted = self.format == Format::Xlsx || self.output.format_of_values(self.has_rows).is_some();
         warnings::warn_of_lost_metadata(session, spec, if is_converted { RowFormat::Csv } else { self.rows() });
-        if self.staged.is_none() {
-            warnings::warn_of_output_file(session, self.output.file());
-        }
         let results = Results { has_rows: self.has_rows, delimiter: csv_delimiter(spec), spec: Some(spec) };
         let mut encoder = self.output.encoder(session, self.format, results)?;
         if !self.earlier.is_empty() {
@@ -193,7 +190,7 @@ impl RowsPlan {
     /// later.
     pub(crate) fn open(&self, session: &Session, spec: &JobSpec) -> Result<(Box<dyn Encoder>, Destination), Failure> {
         warnings::warn_of_columns(session, spec, self.keeps_types())?;
-        let (encoder, out) = (self.encoder(session, spec)?, self.output.open(self.format)?);
+        let (encoder, out) = (self.encoder(session, spec)?, self.output.open(&session.ui, self.format)?);
         session.signals.leftover(out.temporary());
         Ok((encoder, out))
     }
@@ -238,7 +235,7 @@ impl RowsPlan {
                 .start(session, &mut spec, &key, output.codec())
                 .await
                 .map(|(out, staging)| (out, Some(staging)))?,
-            None => (output.open(format)?, None),
+            None => (output.open(&session.ui, format)?, None),
         };
         session.signals.leftover(out.temporary());
         if is_direct && let Some(window) = window.take() {

@@ -127,9 +127,9 @@ pub(crate) fn warn_of_columns(session: &Session, spec: &JobSpec, keeps_types: bo
 }
 
 /// Warns if the output is a local file inside a dataset.
-pub(crate) fn warn_of_output_file(session: &Session, file: Option<&Path>) {
+pub(crate) fn warn_of_output_file(ui: &Terminal, file: Option<&Path>) {
     if let Some(warning) = file.and_then(Path::to_str).and_then(output_file_warning) {
-        session.ui.warn(&warning);
+        ui.warn(&warning);
     }
 }
 
