@@ -14,6 +14,7 @@ pub mod hosted;
 pub mod in_memory;
 mod limit;
 mod on_end;
+mod origin;
 pub mod output;
 mod output_options;
 pub mod parse;

@@ -61,7 +61,8 @@ impl RejectOptions {
             blocking(&session.signals, move || Ok(copy.finish()?)).await?.iter().for_each(|text| session.ui.warn(text));
         }
         let job = match ended {
-            Ok(job) => job,
+            Ok(Some(job)) => job,
+            Ok(None) => return Ok(()),
             Err(failure) => return Err(explained(session, failure, &spec, table).await),
         };
         runner::verdict(session, &job)?;

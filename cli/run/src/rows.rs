@@ -2,6 +2,7 @@
 
 use crate::failure::Failure;
 use crate::limit;
+use crate::origin::table_origins;
 use crate::output::Format;
 use crate::output::destination::Destination;
 use crate::output::encoder::{Encoder, Verbatim};
@@ -12,6 +13,7 @@ use crate::staged::{DatasetOptions, DirectOutput, StagedOutput};
 use crate::{Context, Session, plot, totals, warnings};
 use quipu_api::service::JobView;
 use quipu_calc::table::columnar::drop_row_metadata;
+use quipu_dataset::RunOrigin;
 use quipu_dataset::encode::csv_delimiter;
 use quipu_plan::{
     JobStart, JobTables, PlanOperation, PlanOptions, PlanStage, PreparedJob, limit_rows, take_row_window,
@@ -81,7 +83,7 @@ impl QueryRun {
         let query = Query { format: plan.rows(), errors, output: None, ..query };
         let PreparedJob { mut spec, tables, .. } = session.prepare(&query, &options, is_verbose).await?;
         totals::bind(&session, &mut spec, job.no_wait).await?;
-        let plan = plan.reading(&tables);
+        let plan = plan.reading(&tables, &job);
         if query.table.is_none() {
             return plan.run(&session, spec, &job).await;
         }
@@ -98,6 +100,8 @@ pub(crate) struct RowsPlan {
     /// Whether the output consists of rows or groups, rather than a single document of reductions.
     has_rows: bool,
     staged: Option<StagedOutput>,
+    /// What a dataset compares to recognise a repeat of the job.
+    pub origin: RunOrigin,
     limit: Option<u64>,
     namespace: Namespace,
     /// For a convergence chart, the results of the smaller samples.
@@ -127,7 +131,16 @@ impl RowsPlan {
             refuse_binary(format)?;
         }
         let namespace = context.config().client.namespace.clone().unwrap_or_default();
-        Ok(Self { format, output, has_rows: !reduced, staged: None, limit: None, namespace, earlier: Vec::new() })
+        Ok(Self {
+            format,
+            output,
+            has_rows: !reduced,
+            staged: None,
+            origin: RunOrigin::default(),
+            limit: None,
+            namespace,
+            earlier: Vec::new(),
+        })
     }
 
     /// If the output is a directory or in object storage, arranges for it to be staged and then committed.
@@ -142,8 +155,14 @@ impl RowsPlan {
     }
 
     /// Tells the staged output, if there is one, which table versions the job reads, so that its commit can detect a
-    /// concurrent change.
-    pub(crate) fn reading(mut self, tables: &JobTables) -> Self {
+    /// concurrent change. For a job with an idempotency key, also records the tables' files.
+    pub(crate) fn reading(mut self, tables: &JobTables, job: &JobOptions) -> Self {
+        if let Some(output) = self.output.file()
+            && self.staged.is_some()
+            && job.idempotency_key.is_some()
+        {
+            self.origin.tables = table_origins(tables, output);
+        }
         self.staged.iter_mut().for_each(|staged| staged.note_read(tables));
         self
     }
@@ -197,16 +216,17 @@ impl RowsPlan {
 
     pub(crate) async fn run(self, session: &Session, spec: JobSpec, job: &JobOptions) -> Result<(), Failure> {
         let (plan, spec) = self.charted(session, spec, job.no_wait).await?;
-        runner::verdict(session, &plan.run_to_end(session, spec, job).await?)
+        plan.run_to_end(session, spec, job).await?.map_or(Ok(()), |job| runner::verdict(session, &job))
     }
 
-    /// Runs the job, and writes and commits its output. An output file appears complete or not at all.
+    /// Runs the job, and writes and commits its output. An output file appears complete or not at all. Returns `None`
+    /// if the command repeats a committed write and needs no job.
     pub(crate) async fn run_to_end(
         self,
         session: &Session,
         mut spec: JobSpec,
         job: &JobOptions,
-    ) -> Result<JobView, Failure> {
+    ) -> Result<Option<JobView>, Failure> {
         warnings::warn_of_columns(session, &spec, self.keeps_types())?;
         let mut window = take_row_window(&mut spec, self.limit);
         let is_direct = self.staged.as_ref().is_some_and(StagedOutput::is_direct);
@@ -216,7 +236,10 @@ impl RowsPlan {
             drop_row_metadata(schema);
         }
         let mut encoder = self.encoder(session, &spec)?;
-        let Self { format, output, staged, namespace, .. } = self;
+        let Self { format, output, staged, namespace, mut origin, .. } = self;
+        if let Some(window) = &window {
+            (origin.sort, origin.limit) = (window.sort.clone(), self.limit);
+        }
         let reduced = spec.reduces() && !spec.has_groups();
         if staged.as_ref().is_some_and(StagedOutput::takes_results) {
             if output.codec().is_some() && format != Format::Parquet {
@@ -231,10 +254,10 @@ impl RowsPlan {
         }
         let key = job.key(1);
         let (mut out, staging) = match staged {
-            Some(staged) => staged
-                .start(session, &mut spec, &key, output.codec())
-                .await
-                .map(|(out, staging)| (out, Some(staging)))?,
+            Some(staged) => match staged.start(session, &mut spec, &key, origin, output.codec()).await? {
+                Some((out, staging)) => (out, Some(staging)),
+                None => return Ok(None),
+            },
             None => (output.open(&session.ui, format)?, None),
         };
         session.signals.leftover(out.temporary());
@@ -251,8 +274,8 @@ impl RowsPlan {
         };
         let ran = ran.and_then(|job| out.commit().map(|()| job));
         match staging {
-            Some(staging) => staging.end(session, ran).await,
-            None => ran,
+            Some(staging) => staging.end(session, ran).await.map(Some),
+            None => ran.map(Some),
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::output::destination::Destination;
 use crate::{Session, runner};
 use quipu_calc::estimates::may_estimate;
 use quipu_calc::table::columnar::Codec;
-use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, WriteOptions, is_dir};
+use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, RunOrigin, WriteOptions, is_dir};
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
 use quipu_plan::JobTables;
@@ -171,34 +171,35 @@ impl StagedOutput {
     }
 
     /// Checks that the output may be written, and starts the thread that stages it. Sets `spec.sink` if workers write
-    /// the files.
+    /// the files. Returns `None` for a repeat whose job must not be submitted.
     pub(crate) async fn start(
         self,
         session: &Session,
         spec: &mut JobSpec,
         key: &str,
+        origin: RunOrigin,
         codec: Option<Codec>,
-    ) -> Result<(Destination, Staging), Failure> {
+    ) -> Result<Option<(Destination, Staging)>, Failure> {
         let location = self.0.location();
         let (mut results, pipe) = io::pipe().map_err(|error| Failure::write(&error, &location))?;
         let out = Destination::File(OutputFile::from_pipe(pipe, location.into()));
         if !self.takes_results() {
-            return Ok((out, Staging(spawn_blocking(move || self.0.stage_object(&mut results)))));
+            return Ok(Some((out, Staging(spawn_blocking(move || self.0.stage_object(&mut results))))));
         }
         // A job on an embedded cluster dies with this process. So this process holds a file lock for the run, from
         // which other writers can tell whether the run has died.
         let claims = self.is_direct() && !session.remote;
-        let (job, target) = (spec.clone(), self.0.with_key(key));
+        let (job, target) = (spec.clone(), self.0.with_key(key).with_origin(origin));
         let slots = session.planner.config.worker.slots;
         let begin = move || {
             let mut writer = target.begin_run(job, codec)?.with_slots(slots);
             if claims && !writer.is_repeat() {
                 writer.claim()?;
             }
-            Ok(writer)
+            Ok((writer.finish_without_job()?, writer))
         };
         let mut begun = pin!(ended(spawn_blocking(begin)));
-        let writer = tokio::select! {
+        let (is_finished, writer) = tokio::select! {
             biased;
             writer = &mut begun => writer?,
             () = session.signals.first() => {
@@ -214,9 +215,12 @@ impl StagedOutput {
         if writer.is_repeat() {
             session.ui.alert(&format!("the dataset already has the rows of the key {key}, so nothing is added"));
         }
+        if is_finished {
+            return Ok(None);
+        }
         writer.set_sink(spec);
         apply_strict(session, spec);
-        Ok((out, Staging(spawn_blocking(move || writer.stage(&mut results)))))
+        Ok(Some((out, Staging(spawn_blocking(move || writer.stage(&mut results))))))
     }
 }
 

@@ -10,11 +10,12 @@ use crate::{Context, DatasetOptions, OutputOptions, RejectOptions, Session, limi
 use quipu_api::driver::{PassRunner, WorkbookRun};
 use quipu_api::workbook::WorkbookTables;
 use quipu_calc::lookup::check_size;
+use quipu_dataset::is_dir;
 use quipu_plan::{JobTables, take_row_window};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobSpec, QueueOptions, RowFormat, Scalar, TableInput};
-use quipu_workbook::{BookPass, REDUCE, ROWS};
+use quipu_workbook::{BookPass, BookPlan, REDUCE, ROWS};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -60,9 +61,13 @@ impl WorkbookCommand {
         require_valid(&session, &plan)?;
         let tables = open.hand_over(&session).await?;
         let run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
-        let mut writer = ResultWriter { jobs, outputs, tables: &open.tables, passes: plan.passes.len() };
+        let mut writer = ResultWriter { jobs, outputs, tables: &open.tables, plan: &plan };
         let written = run.run(&plan.passes, &mut writer).await?;
         written.into_iter().filter_map(|(_, out)| out).try_for_each(|out| out.commit_if(|| session.ui.check_strict()))
+    }
+
+    fn writes_dataset(&self) -> bool {
+        self.output.file().is_some_and(is_dir)
     }
 
     /// Returns the destination and format of each requested result, by its name.
@@ -113,8 +118,7 @@ struct ResultWriter<'a> {
     jobs: BookJobs<'a>,
     outputs: BTreeMap<String, RowsPlan>,
     tables: &'a JobTables,
-    /// The number of passes in the plan.
-    passes: usize,
+    plan: &'a BookPlan,
 }
 
 impl ResultWriter<'_> {
@@ -140,7 +144,7 @@ impl PassRunner for ResultWriter<'_> {
     type Error = Failure;
 
     fn starting(&mut self, pass: &BookPass) {
-        self.jobs.session.note(format_args!("pass {} of {}: {}", pass.number, self.passes, pass.result));
+        self.jobs.session.note(format_args!("pass {} of {}: {}", pass.number, self.plan.passes.len(), pass.result));
     }
 
     async fn totals(&self, _pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), Failure> {
@@ -149,13 +153,19 @@ impl PassRunner for ResultWriter<'_> {
 
     async fn run(&mut self, pass: &BookPass, spec: JobSpec) -> Result<Self::Output, Failure> {
         let output = self.take_output(pass)?;
-        if pass.number < self.passes {
+        if pass.number < self.plan.passes.len() {
             return self.write(pass, spec, output.limited(pass.limit)).await.map(Some);
         }
         // This is the last pass, so no later failure can invalidate its output. Run and commit it as `map` does.
         let spec = self.jobs.with_options(JobSpec { format: output.rows(), ..spec });
-        let options = JobOptions { idempotency_key: Some(self.jobs.next_key()), ..self.jobs.args.job.clone() };
-        let output = output.limited(pass.limit).reading(self.tables);
+        let mut options = self.jobs.args.job.clone();
+        let mut output = output.limited(pass.limit).reading(self.tables, &options);
+        if !self.jobs.args.writes_dataset() {
+            options.idempotency_key = Some(self.jobs.next_key());
+        } else if options.idempotency_key.is_some() && self.jobs.count > 0 {
+            output.origin.cells =
+                self.plan.cells.iter().map(|cell| format!("{}={}", cell.name, cell.formula)).collect();
+        }
         RejectOptions::default().run(self.jobs.session, output, (spec, self.tables), &options).await?;
         Ok(None)
     }
@@ -217,7 +227,9 @@ impl BookJobs<'_> {
 
     fn next_key(&mut self) -> String {
         self.count += 1;
-        self.args.job.key(self.count)
+        // The user's key belongs to the pass that writes the dataset. Earlier passes run anew, as totals do, because
+        // that pass may have changed their input.
+        if self.args.writes_dataset() { uuid::Uuid::new_v4().to_string() } else { self.args.job.key(self.count) }
     }
 
     /// Runs a job, and writes at most `limit` of its rows.

@@ -5,7 +5,7 @@ use crate::dispatcher::spans::commit;
 use crate::errors::store_error;
 use crate::jobs::planning::CheckedJob;
 use crate::jobs::submission::JobOrigin;
-use quipu_api::service::{Code, JobView, ServiceError, SubmitRequest};
+use quipu_api::service::{Code, JobState, JobView, ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
 use quipu_master_store::command::CommandOutcome;
 use quipu_master_store::index::Opener;
@@ -130,8 +130,8 @@ impl MasterService {
         let is_reused = |answer: &Result<_, ServiceError>| matches!(answer, Ok((CommandOutcome::KeyReused(_), _)));
         if origin == JobOrigin::Client && answers.iter().any(is_reused) {
             let recognise = move |service: &Self| {
-                answers.iter_mut().flatten().for_each(|(outcome, spec)| service.recognise(outcome, spec));
-                Ok(answers)
+                let recognise = |(outcome, spec): (_, Arc<JobSpec>)| Ok((service.recognise(outcome, &spec)?, spec));
+                Ok(answers.into_iter().map(|answer| answer.and_then(recognise)).collect())
             };
             answers = self.on_blocking_thread(recognise).await?;
         }
@@ -140,16 +140,29 @@ impl MasterService {
     }
 
     /// Turns `KeyReused` into `Known` if a master of another version accepted the same spec under that key, or an older
-    /// client submitted the same command. Reads the store.
-    fn recognise(&self, outcome: &mut CommandOutcome, spec: &JobSpec) {
-        let CommandOutcome::KeyReused(id) = *outcome else { return };
-        let Ok(Some(record)) = self.store().job(JobId(id)) else { return };
+    /// client submitted the same command. Fails with a warning if a new key could write a dataset twice. Reads the store.
+    fn recognise(&self, outcome: CommandOutcome, spec: &JobSpec) -> Result<CommandOutcome, ServiceError> {
+        let CommandOutcome::KeyReused(id) = outcome else { return Ok(outcome) };
+        let Ok(Some(record)) = self.store().job(JobId(id)) else { return Ok(outcome) };
         let (bytes, read) = (record.fixed.spec_bytes, || self.store().spec(JobId(id)).ok().flatten());
         if is_from_another_version(spec, bytes, read)
             || (record.fixed.retry_of.is_none() && is_from_older_client(spec, bytes, read))
         {
-            *outcome = CommandOutcome::Known(id);
+            return Ok(CommandOutcome::Known(id));
         }
+        if !spec.worker_commits() {
+            return Ok(outcome);
+        }
+        let earlier = match self.view(JobId(id)).map(|view| view.state) {
+            Ok(JobState::Succeeded) => "any rows that it wrote are committed",
+            Ok(state) if !state.is_final() => "it may still commit rows",
+            _ => return Ok(outcome),
+        };
+        let message = format!(
+            "this idempotency key was used for job {id} with another body; {earlier}, and a new key would apply this \
+             job too"
+        );
+        Err(ServiceError::new(Code::IdempotencyKeyReused, message))
     }
 }
 

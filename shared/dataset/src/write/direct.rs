@@ -1,6 +1,6 @@
 //! Direct writes: workers write a job's files, and one worker commits or aborts them.
 
-use super::{DatasetWriter, OutputTarget, WriteOptions, empty_results};
+use super::{DatasetWriter, OutputTarget, RunOrigin, WriteOptions, empty_results};
 use crate::dir::layout::is_final_path;
 use crate::dir::{DatasetDir, Manifest};
 use crate::error::DatasetError;
@@ -115,7 +115,8 @@ impl WorkerRun {
         let partition_by = sink.partition_by.clone();
         let options = WriteOptions { partition_by, direct: true, unsafe_commit, ..WriteOptions::default() };
         let (location, stores) = (sink.folder.clone(), Arc::clone(&storage.stores));
-        let target = OutputTarget { location, options, mode, read: None, key: None, stores, limits: limits.clone() };
+        let (origin, limits) = (RunOrigin { sort: spec.sort.clone(), ..RunOrigin::default() }, limits.clone());
+        let target = OutputTarget { location, options, mode, read: None, key: None, origin, stores, limits };
         let codec = sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy);
         let mut writer = DatasetWriter::new(target, JobSpec { sort: Vec::new(), ..spec.clone() }, codec);
         writer.dir.dirs = dir.dirs;

@@ -19,6 +19,7 @@ pub use direct::{WorkerRun, copied_group_rows};
 pub use enums::EnumColumns;
 pub use late::RunWatch;
 pub use overlap::output_file_warning;
+pub use repeat::{RunOrigin, TableOrigin};
 
 use crate::dir::layout::{PRIVATE_DIR, absolute, staged_path};
 use crate::dir::{DatasetDir, DatasetRun, DatasetVersion, Manifest, Selection, new_run_id};
@@ -106,6 +107,7 @@ pub struct OutputTarget {
     /// The oldest version of the output dataset that the job read as an input, if any.
     read: Option<DatasetVersion>,
     key: Option<String>,
+    origin: RunOrigin,
     stores: Arc<ObjectStores>,
     limits: FormulaLimits,
 }
@@ -147,6 +149,7 @@ impl OutputTarget {
             mode,
             read: None,
             key: None,
+            origin: RunOrigin::default(),
             stores,
             limits: limits.formula.clone(),
         })
@@ -233,6 +236,7 @@ pub struct DatasetWriter {
     splitter: Splitter,
     slots: u32,
     run: DatasetRun,
+    origin: RunOrigin,
     warnings: Vec<String>,
     /// The lock that shows other processes that the run is alive.
     owner: Option<File>,
@@ -252,7 +256,7 @@ impl DatasetWriter {
     fn new(target: OutputTarget, spec: JobSpec, codec: Codec) -> Self {
         let read = target.overwritten_read().or_else(|| spec.output_read.clone());
         let read = read.or_else(|| DatasetRead::from_job(&spec, &absolute(&target.location)));
-        let OutputTarget { location, options, mode, key, stores, limits, .. } = target;
+        let OutputTarget { location, options, mode, key, origin, stores, limits, .. } = target;
         let identity = key.map(|key| identity_of_key(&spec.queue.namespace, &key));
         let (partition_by, file_rows) = (options.partition_by.clone(), options.file_rows.unwrap_or(FILE_ROWS));
         let splitter =
@@ -264,7 +268,7 @@ impl DatasetWriter {
             formulas,
             types: BTreeMap::new(),
             columns: BTreeMap::new(),
-            fingerprint: repeat::fingerprint(&spec),
+            fingerprint: repeat::fingerprint(&spec, &origin, mode, read.is_some()),
             files: Vec::new(),
         };
         Self {
@@ -278,6 +282,7 @@ impl DatasetWriter {
             splitter,
             slots: 0,
             run,
+            origin,
             warnings: Vec::new(),
             owner: None,
             may_count: false,

@@ -1,23 +1,51 @@
 //! Detects a run that repeats a committed run. The two runs then have the same [identity](quipu_calc::run_ids), as runs
 //! with the same idempotency key do. A repeated run adds nothing to the dataset.
 
-use super::DatasetWriter;
-use crate::dir::Manifest;
+use super::{DatasetWriter, OutputTarget};
+use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
 use crate::temporary::is_memory_file;
 use quipu_calc::run_ids::identity_of;
-use quipu_spec::dataset::{Dataset, PartLocation};
-use quipu_spec::job::{JobKind, JobSpec, TableInput};
+use quipu_calc::totals::bound_total;
+use quipu_spec::dataset::{CommitMode, Dataset, PartLocation};
+use quipu_spec::job::{JobKind, JobSpec, SortKey, TableInput};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The number of hexadecimal digits of each digest in a fingerprint.
 const DIGEST_DIGITS: usize = 16;
 
-/// Returns a job's fingerprint: one digest of what it computes and one of its input. A client and a worker compute the
-/// same digests. The input's digest is omitted if it cannot be compared between runs.
-pub(super) fn fingerprint(spec: &JobSpec) -> BTreeMap<String, String> {
+/// What a client knows about a run beyond its job's spec. It distinguishes a repeat from another job with the same key.
+#[derive(Clone, Debug, Default)]
+pub struct RunOrigin {
+    /// The order of the rows, if the spec omits it.
+    pub sort: Vec<SortKey>,
+    /// The row limit, if the spec omits it.
+    pub limit: Option<u64>,
+    /// The job's tables, by the name of their lookup. The input table has the empty name.
+    pub tables: BTreeMap<String, TableOrigin>,
+    /// The formulas of the workbook that the job belongs to.
+    pub cells: BTreeSet<String>,
+}
+
+/// The files from which a table was read, before any was copied or uploaded.
+#[derive(Clone, Debug, Default)]
+pub struct TableOrigin {
+    /// The canonical paths and URLs outside the output dataset, or `None` if one is unknown, as that of a pipe is.
+    pub files: Option<Vec<String>>,
+    /// The runs of the output dataset that wrote the remaining files.
+    pub runs: BTreeSet<String>,
+}
+
+/// Returns a job's fingerprint: named digests of what it computes and reads. Two runs are compared by the digests that
+/// both have, so a digest is omitted where it is unknown, and its definition must never change.
+pub(super) fn fingerprint(
+    spec: &JobSpec,
+    origin: &RunOrigin,
+    mode: CommitMode,
+    reads_output: bool,
+) -> BTreeMap<String, String> {
     let (kind, input, columns) = match &spec.kind {
         JobKind::Map { formula, condition, name, schema, input } => {
             (json!([formula, condition, name]), input_of(input), &schema.columns[..])
@@ -32,14 +60,44 @@ pub(super) fn fingerprint(spec: &JobSpec) -> BTreeMap<String, String> {
     };
     let bindings = Vec::from_iter(spec.bindings.iter().filter(|(name, _)| !is_converted(name)));
     let JobSpec { set, lets, select, over, draws, by, reductions, aggregates, results, .. } = spec;
-    let mut job = json!([kind, bindings, set, lets, select, over, draws, by, reductions, aggregates, results]);
-    // Older stored fingerprints lack these fields, so the fields are hashed only if the job sets one of them.
     let shaping = json!([spec.by_names, spec.having, spec.order_by, spec.unique, spec.drop, spec.rename]);
-    if shaping != json!([[], null, [], null, [], {}]) {
-        job = json!([job, shaping]);
+    let job = |bindings: &[_]| {
+        let job = json!([kind, bindings, set, lets, select, over, draws, by, reductions, aggregates, results]);
+        // Older stored fingerprints lack `shaping`, so it is hashed only if the job sets one of its fields.
+        if shaping == json!([[], null, [], null, [], {}]) { job } else { json!([job, shaping]) }
+    };
+    // A total is bound under the text of its call.
+    let variables = Vec::from_iter(bindings.iter().copied().filter(|(name, _)| !name.ends_with(')')));
+    let joins = Vec::from_iter(spec.lookups.iter().map(|(name, lookup)| (name, &lookup.join)));
+    let sort = if origin.sort.is_empty() { &spec.sort } else { &origin.sort };
+    let query = json!([job(&variables), joins, sort, origin.limit.or(spec.limit).or(spec.end_row)]);
+    let mut values = vec![("job".to_owned(), job(&bindings)), ("query".into(), query)];
+    values.extend(input.map(|(name, value)| (name.into(), value)));
+    // Every mode can create a dataset, so a run that does matches all of them.
+    if mode != CommitMode::Create {
+        values.push(("mode".into(), json!([mode, mode.replaces_rows() && reads_output])));
+    }
+    if !origin.cells.is_empty() {
+        values.push(("cells".into(), json!(origin.cells)));
+    }
+    for (name, lookup) in &spec.lookups {
+        let (path, digest) = (&lookup.table.path, &lookup.table.digest);
+        if path.as_deref().is_some_and(|path| !is_transient(path)) {
+            values.push((digest_name("paths", name), json!(path)));
+        } else if blake3::Hash::from_hex(digest).is_ok() {
+            values.push((digest_name("upload", name), json!(digest)));
+        }
+    }
+    for (name, table) in &origin.tables {
+        let files = table.files.as_ref().filter(|files| !files.iter().any(|path| is_transient(path)));
+        values.extend(files.map(|files| (digest_name("files", name), json!(files))));
     }
     let digest = |value: Value| blake3::hash(value.to_string().as_bytes()).to_hex()[..DIGEST_DIGITS].to_owned();
-    [("job", job)].into_iter().chain(input).map(|(name, value)| (name.to_owned(), digest(value))).collect()
+    values.into_iter().map(|(name, value)| (name, digest(value))).collect()
+}
+
+fn digest_name(kind: &str, table: &str) -> String {
+    if table.is_empty() { kind.to_owned() } else { format!("{kind} {table}") }
 }
 
 fn input_of(input: &TableInput) -> Option<(&'static str, Value)> {
@@ -54,33 +112,77 @@ fn input_of(input: &TableInput) -> Option<(&'static str, Value)> {
             PartLocation::Uploaded { .. } => &part.name,
         })),
     };
-    // Return no input value for a temporary copy, whose name is random, or for an empty list of paths, which occurs
-    // because a worker does not receive a dataset's parts.
+    // The list is empty on a worker, which does not receive a dataset's parts.
+    (!paths.is_empty() && !paths.iter().any(|path| is_transient(path))).then(|| ("paths", json!(paths)))
+}
+
+/// Returns whether `path` is that of a temporary copy, whose name is random.
+fn is_transient(path: &str) -> bool {
     let temporary = std::env::temp_dir().join("quipu-").display().to_string();
-    let is_copy =
-        |path: &&String| path.starts_with(&temporary) && Path::new(path).parent() == Path::new(&temporary).parent();
-    let is_transient = |path: &&String| is_copy(path) || is_memory_file(Path::new(path));
-    (!paths.is_empty() && !paths.iter().any(is_transient)).then(|| ("paths", json!(paths)))
+    let is_copy = path.starts_with(&temporary) && Path::new(path).parent() == Path::new(&temporary).parent();
+    is_copy || is_memory_file(Path::new(path))
+}
+
+impl OutputTarget {
+    /// Sets the origin of the run that [`Self::begin_run`] starts.
+    pub fn with_origin(self, origin: RunOrigin) -> Self {
+        Self { origin, ..self }
+    }
 }
 
 impl DatasetWriter {
+    /// Returns whether the commit of `run` explains why this job reads other rows from `table` than that run did.
+    fn rereads(&self, table: &str, run: &DatasetRun) -> bool {
+        match self.origin.tables.get(table) {
+            Some(TableOrigin { files, runs }) => {
+                let is_known = run.fingerprint.contains_key(&digest_name("files", table));
+                runs.contains(&run.id) && files.as_ref().is_some_and(|files| files.is_empty() || is_known)
+            }
+            None if self.origin.tables.is_empty() => table.is_empty() && self.read.is_some(),
+            // The table is the result of an earlier pass over the other tables.
+            None => self.origin.tables.keys().any(|table| self.rereads(table, run)),
+        }
+    }
+
+    /// Returns whether the committed `run` came from another job or other input.
+    fn differs_from(&self, run: &DatasetRun) -> bool {
+        let agree = |name: &str| Some(self.run.fingerprint.get(name)? == run.fingerprint.get(name)?);
+        let rereads_any = self.rereads("", run) || self.origin.tables.keys().any(|table| self.rereads(table, run));
+        let counts = |name: &String| match name.split_once(' ').unwrap_or((name, "")) {
+            ("paths" | "upload", table) => !self.rereads(table, run),
+            ("files", table) => agree(&digest_name("upload", table)) != Some(true),
+            // Totals and earlier passes of a rewrite have new values, so only their formulas can be compared.
+            ("job", _) if rereads_any && bound_total(&self.spec).is_some() => {
+                agree("query").is_none() && run.formulas != self.run.formulas
+            }
+            ("cells", _) => rereads_any,
+            _ => true,
+        };
+        run.fingerprint.keys().filter(|name| agree(name) == Some(false)).any(counts)
+    }
+
+    /// Completes a repeat whose job must not be submitted, and returns whether this run is one. Such a job would read
+    /// its own output. This method blocks.
+    pub fn finish_without_job(&self) -> Result<bool, DatasetError> {
+        let reads_output = self.read.is_some() || self.origin.tables.values().any(|table| !table.runs.is_empty());
+        if !self.is_repeat || !reads_output {
+            return Ok(false);
+        }
+        self.publish(&Manifest::default()).map(|_| true)
+    }
+
     /// Returns whether `manifest` records this run, or an earlier run with the same identity, as committed.
     ///
     /// # Errors
     /// If the committed run has the same idempotency key, but came from a different job or input.
     pub(super) fn is_in(&self, manifest: &Manifest) -> Result<bool, DatasetError> {
-        let differs =
-            |(name, digest): (&String, &String)| self.run.fingerprint.get(name).is_some_and(|own| own != digest);
         match manifest.run_like(&self.run.id) {
-            Some(run) if run.id != self.run.id && run.fingerprint.iter().any(differs) => {
-                Err(DatasetError::InvalidData {
-                    message: format!(
-                        "this idempotency key was used in {} for another job or other input",
-                        self.dir.root
-                    ),
-                    hint: Some("nothing was written; choose a new key"),
-                })
-            }
+            Some(run) if run.id != self.run.id && self.differs_from(run) => Err(DatasetError::InvalidData {
+                message: format!("this idempotency key was used in {} for another job or other input", self.dir.root),
+                hint: Some(
+                    "nothing was written; the earlier job's rows are committed, and a new key would apply this job too",
+                ),
+            }),
             _ => Ok(manifest.identities().contains(identity_of(&self.run.id))),
         }
     }

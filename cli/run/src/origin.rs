@@ -1,0 +1,104 @@
+//! Names the files that a job's tables came from, which a dataset compares when an idempotency key is used again.
+
+use quipu_dataset::{OpenDataset, TableOrigin};
+use quipu_node::objects::is_url;
+use quipu_plan::JobTables;
+use quipu_spec::dataset::{PartLocation, run_of};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// Returns the origins of the tables of a job that writes the dataset `output`.
+pub(crate) fn table_origins(tables: &JobTables, output: &Path) -> BTreeMap<String, TableOrigin> {
+    let input = tables.table.iter().map(|table| (String::new(), table));
+    let lookups = tables.lookups.iter().map(|(name, table)| (name.clone(), table));
+    input.chain(lookups).map(|(name, table)| (name, table_origin(table, output))).collect()
+}
+
+fn table_origin(table: &OpenDataset, output: &Path) -> TableOrigin {
+    let output = output.canonicalize().unwrap_or_else(|_| output.to_owned());
+    let (mut origin, mut files) = (TableOrigin::default(), Vec::new());
+    for part in table.parts() {
+        // A committed file that is still staged does not exist under its name.
+        let file = canonical_file(&part.name).or_else(|| match &part.place {
+            PartLocation::Shared { path, .. } if run_of(path).is_some() => canonical_file(path),
+            _ => None,
+        });
+        match run_of(&part.name) {
+            Some(run) if file.as_ref().is_some_and(|file| file.starts_with(&output)) => {
+                origin.runs.insert(run.to_owned());
+            }
+            _ => files.push(file.map(|file| file.display().to_string())),
+        }
+    }
+    TableOrigin { files: files.into_iter().collect(), ..origin }
+}
+
+/// Returns the canonical path of a regular file, or a URL without its query, which may hold a changing signature.
+fn canonical_file(name: &str) -> Option<PathBuf> {
+    if is_url(name) {
+        return name.split('?').next().map(PathBuf::from);
+    }
+    Path::new(name).canonicalize().ok().filter(|path| path.is_file())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_dataset::{Cancel, OutputTarget, ReadOptions, RunOrigin, WriteOptions, open};
+    use quipu_node::config::LimitsConfig;
+    use quipu_spec::job::SortKey;
+    use serde_json::json;
+    use std::fs;
+
+    /// A directory with the tables `i.csv` and `j.csv`, and the dataset `d/`.
+    struct Site(tempfile::TempDir);
+
+    impl Site {
+        fn new() -> Self {
+            let site = Self(tempfile::tempdir().unwrap());
+            for name in ["i.csv", "j.csv"] {
+                fs::write(site.0.path().join(name), "v\n1\n").unwrap();
+            }
+            site
+        }
+
+        /// Appends a row to the dataset. Returns whether the run was a repeat, or `None` if it was refused.
+        fn append(&self, key: &str, inputs: &[&str], mut origin: RunOrigin) -> Option<bool> {
+            let output = self.0.path().join("d/");
+            let inputs = Vec::from_iter(inputs.iter().map(|name| self.0.path().join(name)));
+            let table = open(&inputs, &ReadOptions::default(), &Cancel::default()).unwrap();
+            origin.tables.insert(String::new(), table_origin(&table, &output));
+            let map = json!({ "formula": "", "name": "y", "schema": table.schema, "input": table.input() });
+            let spec = serde_json::from_value(json!({ "kind": { "map": map }, "format": "csv" })).unwrap();
+            let options = WriteOptions { append: true, ..WriteOptions::default() };
+            let target = OutputTarget::new(output.to_str().unwrap(), options, &LimitsConfig::default()).unwrap();
+            let writer = target.with_key(key).with_origin(origin).begin_run(spec, None).ok()?;
+            let is_repeat = writer.is_repeat();
+            writer.stage(&mut &b"v\n1\n"[..]).unwrap().commit().unwrap();
+            Some(is_repeat)
+        }
+    }
+
+    #[test]
+    fn key_refuses_another_order_or_limit() {
+        let site = Site::new();
+        let append = |key, limit| {
+            site.append("k", &["i.csv"], RunOrigin { sort: vec![SortKey::parse(key)], limit, ..RunOrigin::default() })
+        };
+        assert_eq!(append("v", Some(1)), Some(false));
+        assert_eq!(append("v", Some(1)), Some(true));
+        assert_eq!(append("v", None), None);
+        assert_eq!(append("v:desc", Some(1)), None);
+    }
+
+    #[test]
+    fn job_that_reads_its_output_is_compared_by_its_other_files() {
+        let site = Site::new();
+        let append = |key, inputs: &[&str]| site.append(key, inputs, RunOrigin::default());
+        assert_eq!(append("first", &["i.csv"]), Some(false));
+        assert_eq!(append("first", &["d"]), None);
+        assert_eq!(append("k", &["d", "i.csv"]), Some(false));
+        assert_eq!(append("k", &["d", "i.csv"]), Some(true));
+        assert_eq!(append("k", &["d", "j.csv"]), None);
+    }
+}
