@@ -9,6 +9,7 @@ mod committed;
 pub(crate) mod layout;
 mod listing;
 mod manifest;
+mod partitions;
 mod publish;
 mod strays;
 

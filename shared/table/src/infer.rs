@@ -75,7 +75,7 @@ pub struct Inferred {
 pub(super) struct TextSample {
     /// The columns whose type is known from elsewhere, such as the manifest of a dataset.
     pub(crate) declared: Vec<usize>,
-    rules: Arc<InferRules>,
+    pub(crate) rules: Arc<InferRules>,
     /// The statistics of each column's sampled cells.
     evidence: Vec<Evidence>,
     /// The number of notes, at the start of [`Inferred::notes`], that are not about the type of a column.
@@ -177,6 +177,7 @@ impl Inferred {
                     && wanted(name)
                     && let Some(slot) = keys.key(name)
                 {
+                    keys.seen[slot].recorded = self.sample.rules.recorded_for(name);
                     keys.seen[slot].json(json, row, &self.sample.rules);
                 }
                 holds_others
@@ -219,10 +220,11 @@ fn infer_csv(bytes: &[u8], complete: bool, delimiter: u8, rules: Arc<InferRules>
         header.trim().is_empty()
             || (header.contains(|c: char| c.is_ascii_digit()) && header.trim().parse::<f64>().is_ok())
     };
-    if headers.iter().all(is_number) && headers.iter().any(|header| !header.trim().is_empty()) {
+    if !rules.has_header && headers.iter().all(is_number) && headers.iter().any(|header| !header.trim().is_empty()) {
         return Err(TableError::NumbersAsHeader { first: shorten(headers.join(",").as_bytes()) });
     }
     let mut seen = vec![Evidence::default(); headers.len()];
+    note_recorded(&headers, &mut seen, &rules);
     let is_padded = headers.len() > 1 && fields[1..].iter().all(|field| field.raw(bytes).starts_with(b" "));
     let mut rows = 0;
     let mut ragged = None;
@@ -250,6 +252,12 @@ fn infer_csv(bytes: &[u8], complete: bool, delimiter: u8, rules: Arc<InferRules>
     }
     let is_whole = complete && rows < INFER_ROWS_MAX;
     Ok(finish((TableFormat::Csv, delimiter), headers, seen, (rows, is_whole), notes, rules))
+}
+
+fn note_recorded(headers: &[String], seen: &mut [Evidence], rules: &InferRules) {
+    for (header, seen) in headers.iter().zip(seen) {
+        seen.recorded = rules.recorded_for(header);
+    }
 }
 
 /// Looks for twins, which are two cells of a column that differ only in spelling: quoted numbers such as `"1.10"` and
@@ -400,6 +408,7 @@ fn infer_json(bytes: &[u8], complete: bool, rules: Arc<InferRules>) -> Result<In
         }
         match result {
             Ok(()) => {
+                note_recorded(&keys.headers[known..], &mut keys.seen[known..], &rules);
                 // The JSON scanner may report a member twice; count it once.
                 keys.values.sort_by_key(|(slot, _)| *slot);
                 keys.values.dedup();

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 /// Maximum number of title lines that may precede the header.
 const TITLE_RECORDS_MAX: usize = 40;
-const DELIMITERS: [u8; 4] = *b",;\t|";
+pub(crate) const DELIMITERS: [u8; 4] = *b",;\t|";
 /// Number of records used to detect the delimiter.
 const SNIFFED_RECORDS: usize = 20;
 

@@ -1,13 +1,15 @@
 //! Manifest lookups for readers: which files are committed, in which version, and with which types.
 
 use super::layout::{absolute, dataset_dirs};
-use super::{DatasetDir, Manifest, StrayFiles};
+use super::{DatasetDir, DatasetRun, Manifest, StrayFiles};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
+use quipu_calc::table::TableWarning;
+use quipu_calc::table::dataset::{WrittenColumn, written_delimiter};
 use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::{DatasetRead, run_of};
-use quipu_spec::job::ColumnType;
+use quipu_spec::job::{ColumnType, Spelling};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -50,16 +52,55 @@ impl DatasetVersion {
     }
 }
 
-/// The column types that each run of a dataset recorded in the manifest.
+/// The column types and the notation that each run of a dataset recorded in the manifest.
 #[derive(Default)]
 pub(crate) struct WrittenTypes {
-    by_run: BTreeMap<String, BTreeMap<String, String>>,
+    /// Each run, without its files, and the delimiter of its dataset.
+    by_run: BTreeMap<String, (DatasetRun, Option<u8>)>,
 }
 
 impl WrittenTypes {
     /// Returns the type of `column` in the file at `path`, if the run that wrote the file recorded the type.
     pub(crate) fn get(&self, path: &str, column: &str) -> Option<ColumnType> {
-        ColumnType::named(self.by_run.get(run_of(path)?)?.get(column)?)
+        ColumnType::named(self.by_run.get(run_of(path)?)?.0.columns.get(column)?)
+    }
+
+    /// Like [`Self::get`], with the column's spelling.
+    pub(crate) fn column(&self, path: &str, column: &str) -> Option<WrittenColumn> {
+        self.by_run.get(run_of(path)?)?.0.column(column)
+    }
+
+    /// Returns the delimiter of the file at `path`, which begins with `head`, if it is a CSV file of a dataset.
+    pub(crate) fn delimiter(&self, path: &str, head: &[u8], is_whole: bool) -> Option<u8> {
+        let (run, recorded) = self.by_run.get(run_of(path.strip_suffix(".csv")?)?)?;
+        Some(recorded.unwrap_or_else(|| written_delimiter(head, is_whole, &run.columns, None)))
+    }
+
+    /// Returns the recorded spellings by trimmed lowercase name, and a warning for each column that has no common
+    /// spelling, which happens only with several datasets. `is_partition` selects the columns to leave out.
+    pub(crate) fn spellings(
+        &self,
+        is_partition: impl Fn(&str) -> bool,
+    ) -> (BTreeMap<String, Spelling>, Vec<TableWarning>) {
+        let mut by_name = BTreeMap::<_, (&String, Vec<WrittenColumn>)>::new();
+        for (run, _) in self.by_run.values() {
+            for name in run.spellings.keys().filter(|name| !is_partition(name)) {
+                let (_, all) = by_name.entry(name.trim().to_lowercase()).or_insert((name, Vec::new()));
+                all.extend(run.column(name).filter(|column| !all.contains(column)));
+            }
+        }
+        let (mut spellings, mut warnings) = (BTreeMap::new(), Vec::new());
+        for (key, (name, all)) in by_name {
+            if let Some(common) = all.iter().find(|common| all.iter().all(|own| own.is_read_by(common.spelling))) {
+                spellings.insert(key, common.spelling);
+            } else {
+                let text = format!(
+                    "column {name:?} was written in several formats, but is read in one; read each dataset separately"
+                );
+                warnings.push(TableWarning { column: Some(name.clone()), text });
+            }
+        }
+        (spellings, warnings)
     }
 }
 
@@ -155,7 +196,14 @@ impl CommittedFiles {
 
     /// Returns the column types of the datasets in which [`Self::has`] has found files.
     pub(crate) fn types(&self) -> WrittenTypes {
-        let runs = self.used().flat_map(|(_, known)| &known.manifest.runs);
-        WrittenTypes { by_run: runs.map(|run| (run.id.clone(), run.columns.clone())).collect() }
+        let mut by_run = BTreeMap::new();
+        for (_, KnownDataset { manifest, .. }) in self.used() {
+            for run in &manifest.runs {
+                let spellings = if run.has_rows() { run.spellings.clone() } else { BTreeMap::new() };
+                let recorded = DatasetRun { columns: run.columns.clone(), spellings, ..DatasetRun::default() };
+                by_run.insert(run.id.clone(), (recorded, manifest.delimiter));
+            }
+        }
+        WrittenTypes { by_run }
     }
 }

@@ -2,8 +2,9 @@
 
 use super::layout::partition_key;
 use quipu_calc::run_ids::identity_of;
+use quipu_calc::table::dataset::WrittenColumn;
 use quipu_spec::dataset::{DatasetFile, DatasetRead, directory_of};
-use quipu_spec::job::RowFormat;
+use quipu_spec::job::{ColumnType, RowFormat, Spelling};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 
@@ -15,6 +16,9 @@ const ENDED_RUNS_MAX: usize = 1_000;
 pub(crate) struct Manifest {
     pub(crate) format: RowFormat,
     pub(crate) partition_by: Vec<String>,
+    /// The ASCII code of the delimiter of all CSV files. Absent for a comma, and after a commit by an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) delimiter: Option<u8>,
     /// The runs in commit order. Empty if the manifest was written only to abort a run.
     pub(crate) runs: Vec<DatasetRun>,
     /// The IDs of the most recently overwritten runs, kept so that a repeated commit cannot add an overwritten run
@@ -26,7 +30,7 @@ pub(crate) struct Manifest {
     pub(crate) aborted: Vec<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DatasetRun {
     pub(crate) id: String,
     /// The version of Quipu that wrote the run.
@@ -39,6 +43,10 @@ pub(crate) struct DatasetRun {
     /// text files do not preserve types.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) columns: BTreeMap<String, String>,
+    /// The spellings of the text columns that are floats or decimals, or are not plain. Empty if all are plain and the
+    /// delimiter is a comma, and after a commit by an earlier release.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) spellings: BTreeMap<String, Spelling>,
     /// Digests of the run's job and input. They distinguish a repeat of the same job from a different job with the same
     /// idempotency key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -47,11 +55,24 @@ pub(crate) struct DatasetRun {
     pub(crate) files: Vec<DatasetFile>,
 }
 
+impl DatasetRun {
+    pub(crate) fn has_rows(&self) -> bool {
+        self.files.iter().any(|file| file.rows > 0)
+    }
+
+    /// Returns the type and spelling of a column, if its type is recorded.
+    pub(crate) fn column(&self, name: &str) -> Option<WrittenColumn> {
+        // The names of a padded header are recorded without their blanks.
+        let (name, ty) = self.columns.get_key_value(name).or_else(|| self.columns.get_key_value(name.trim()))?;
+        Some(WrittenColumn::new(ColumnType::named(ty)?, self.spellings.get(name).copied().unwrap_or_default()))
+    }
+}
+
 /// The manifest of a directory without a dataset.
 impl Default for Manifest {
     fn default() -> Self {
         let (partition_by, runs, replaced, aborted) = Default::default();
-        Self { format: RowFormat::default(), partition_by, runs, replaced, aborted }
+        Self { format: RowFormat::default(), partition_by, delimiter: None, runs, replaced, aborted }
     }
 }
 
@@ -142,7 +163,11 @@ impl Manifest {
         let partitions: HashSet<_> = read.partitions.iter().map(|directory| partition_key(directory)).collect();
         let is_in_read_partition =
             |file: &DatasetFile| partitions.is_empty() || partitions.contains(&partition_key(directory_of(&file.path)));
-        let mut added = self.runs.iter().rev().take_while(|run| !is_read(run)).flat_map(|run| &run.files);
-        added.any(|file| file.rows > 0 && (is_in_read_partition(file) || is_replaced(file)))
+        let (known, added) = self.runs.split_at(self.runs.iter().rposition(is_read).map_or(0, |last| last + 1));
+        let shares_partition =
+            |run: &DatasetRun| !run.files_beside(is_in_read_partition, &self.partition_by, added).is_empty();
+        let mut files = added.iter().flat_map(|run| &run.files);
+        files.any(|file| file.rows > 0 && (is_in_read_partition(file) || is_replaced(file)))
+            || (added.iter().any(DatasetRun::has_rows) && known.iter().filter(|run| is_read(run)).any(shares_partition))
     }
 }

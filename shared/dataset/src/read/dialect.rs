@@ -62,6 +62,8 @@ pub(super) struct FileFacts<'a> {
     /// Returns the file's format, given its first decoded bytes, or `None` if it is not a table.
     pub(super) format: &'a dyn Fn(&[u8]) -> Option<TableFormat>,
     pub(super) delimiter: Option<u8>,
+    /// Whether the file is CSV that a manifest lists. It then has `delimiter`, a header and nothing but rows.
+    pub(super) is_written: bool,
     /// The file's lowercase extension.
     pub(super) extension: &'a str,
     /// Whether a temporary copy of the file is too costly or not allowed. If so, an unnamed empty last column is kept,
@@ -228,7 +230,7 @@ impl Dialect {
     /// # Errors
     /// If the dialect options do not apply to the file's format.
     pub(super) fn in_place(&self, head: &[u8], facts: &FileFacts<'_>) -> io::Result<Option<Arrangement>> {
-        if self.always_copies(head) {
+        if self.always_copies(if facts.is_written { &[] } else { head }) {
             return Ok(None);
         }
         let text = head.strip_prefix(BOM).unwrap_or(head);
@@ -241,7 +243,8 @@ impl Dialect {
 
     /// Detects how a file's rows are laid out from `head`, its first decoded bytes.
     fn arrangement(&self, head: &[u8], is_whole: bool, facts: &FileFacts<'_>) -> io::Result<Arrangement> {
-        let format = if is_json_array(head) { Some(TableFormat::Ndjson) } else { (facts.format)(head) };
+        let format =
+            if is_json_array(head) && !facts.is_written { Some(TableFormat::Ndjson) } else { (facts.format)(head) };
         if format.is_some_and(|format| format != TableFormat::Csv)
             && (self.rewrites_cells() || self.numbers().is_some())
         {
@@ -264,6 +267,9 @@ impl Dialect {
     }
 
     fn layout(&self, head: &[u8], is_whole: bool, facts: &FileFacts<'_>) -> TextLayout {
+        if let (true, Some(delimiter)) = (facts.is_written, facts.delimiter) {
+            return TextLayout { delimiter, ..TextLayout::default() };
+        }
         let is_comment = |line: &&[u8]| self.comment.is_some_and(|sign| line.first() == Some(&sign));
         let lines = head.split_inclusive(|byte| *byte == b'\n').filter(|line| !is_comment(line));
         let uncommented = lines.collect::<Vec<_>>().concat();
@@ -485,7 +491,8 @@ mod tests {
     fn copied(options: &str, bytes: &[u8]) -> Result<String, String> {
         let format = |head: &[u8]| Some(if head.starts_with(b"{") { TableFormat::Ndjson } else { TableFormat::Csv });
         let (usage, mut text) = (&TableUse::default(), Vec::new());
-        let facts = FileFacts { format: &format, delimiter: None, extension: "", avoids_copy: false, usage };
+        let facts =
+            FileFacts { format: &format, delimiter: None, is_written: false, extension: "", avoids_copy: false, usage };
         dialect(options)
             .begin_copy(bytes, &facts)
             .and_then(|(_, write)| write(&mut text))

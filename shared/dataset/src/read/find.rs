@@ -192,6 +192,6 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
     let is_exact = |file: &FoundFile| !file.name.contains(char::REPLACEMENT_CHARACTER);
     files.dedup_by(|one, other| sort_name(one) == sort_name(other) && is_exact(one));
     let DatasetSnapshot { manifests, warnings, .. } = snapshot;
-    let types = if is_one { WrittenTypes::default() } else { manifests.types() };
+    let types = manifests.types();
     Ok(Some(FoundTable { files, is_one, versions: manifests.versions(), types, warnings }))
 }

@@ -9,8 +9,8 @@ use crate::dir::{DatasetVersion, WrittenTypes};
 use crate::error::DatasetError;
 use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
 use quipu_calc::table::dataset::{
-    OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, declare_type, given_type, in_parallel, respell_keys,
-    respelled_keys, unite,
+    OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, common_text_type, declare_type, given_type, in_parallel,
+    respell_keys, respelled_keys, unite,
 };
 use quipu_calc::table::{INFER_ROWS_MAX, Inferred, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
 use quipu_spec::dataset::PartLocation;
@@ -38,12 +38,16 @@ type InferredPart = (ReadyPart, Arc<Inferred>);
 impl PartReader<'_> {
     /// Returns the parts of the table, its schema, and the versions of the datasets in it.
     pub(super) fn table(
-        &self,
+        &mut self,
         paths: &[PathBuf],
     ) -> Result<(Vec<ReadyPart>, Inferred, Vec<DatasetVersion>), DatasetError> {
         let FoundTable { files, is_one, versions, types: written, warnings } =
             find(paths, &self.storage, self.options.limits.table_files_max)?;
         let (columns, files) = self.path_columns(files, !(is_one || self.options.no_partitions), &written);
+        let (spellings, doubts) = written.spellings(|name| columns.iter().any(|own| same_name(&own.0.name, name)));
+        self.use_manifests(written, &spellings);
+        // The types of a single named file are inferred.
+        let written = if is_one { &WrittenTypes::default() } else { &self.written };
         let (parts, mut inferred) = if let ([(file, _)], []) = (&files[..], &columns[..]) {
             let failure = |error: TableError| DatasetError::Table(error.in_part(&file.name));
             let ready = self.prepare(file, Vec::new(), self.options.usage.may_overlap)?;
@@ -51,16 +55,17 @@ impl PartReader<'_> {
             let mut parts = [(ready, Arc::new(inferred))];
             self.fill_empty_columns(&mut parts)?;
             let [(ready, mut inferred)] = parts;
-            restore_types(&file.name, &mut inferred, &written);
+            restore_types(&file.name, &mut inferred, written);
             let mut inferred = Arc::unwrap_or_clone(inferred);
             inferred.apply_types(&self.options.types_text()).map_err(failure)?;
             (vec![ready], inferred)
         } else {
-            self.united(paths, &files, &columns, &written)?
+            self.united(paths, &files, &columns, written)?
         };
         let guesses: Vec<_> = parts.iter().map(|ready| (ready.part.name.as_str(), &ready.guesses)).collect();
         let warnings = warnings.into_iter().chain(title_warning(&guesses));
         inferred.warnings.splice(..0, warnings.map(|text| TableWarning { column: None, text }));
+        inferred.warnings.extend(doubts);
         self.remark_on_times(&parts, &mut inferred)?;
         self.warn_of_merged_keys(&parts, &mut inferred)?;
         Ok((parts, inferred, versions))
@@ -235,12 +240,21 @@ impl PartReader<'_> {
         let may_pad = (keys.is_empty() && self.options.file_column.is_none())
             || valued.iter().all(|(file, _)| dataset_dirs(&file.name).is_empty());
         let types = self.options.types_text();
+        for (index, key) in keys.iter().enumerate() {
+            if given_type(&types, key) != Some(ColumnType::String) {
+                respell_partition(&mut valued, index, key, written);
+            }
+        }
         let column = |(index, key): (usize, &String)| {
             let values = valued.iter().filter_map(|(_, values)| values[index].as_deref()).collect();
             let inferred = PathColumn::new(key, &values, may_pad, &types);
             let with_values = valued.iter().filter(|(_, own)| values.is_empty() || own[index].is_some());
             let mut recorded = with_values.filter_map(|(file, _)| written.get(&file.name, key));
-            let agreed = recorded.next().filter(|first| recorded.all(|other| other == *first));
+            let agreed = recorded.next().and_then(|first| {
+                recorded.try_fold(first, |one, other| {
+                    common_text_type(one, other).filter(|ty| one == other || *ty != ColumnType::String)
+                })
+            });
             let restored = if given_type(&types, key).is_none() { agreed } else { None };
             let restored = restored.map(|ty| PathColumn(TableColumn { ty, ..inferred.0.clone() }));
             restored.filter(|column| values.iter().all(|text| column.value(Some(text)).is_ok())).unwrap_or(inferred)
@@ -314,6 +328,22 @@ impl PartReader<'_> {
             1 => Ok(()),
             _ => Err(DatasetError::options(format!("--file-column: the table has a column {name:?} already"))),
         }
+    }
+}
+
+/// Converts the values of the partition column `key` from their recorded spellings to the plain one, if all are valid.
+fn respell_partition(files: &mut [Valued], index: usize, key: &str, written: &WrittenTypes) {
+    let mut columns = files.iter().filter_map(|(file, _)| written.column(&file.name, key));
+    let Some(spelled) = columns.find(|column| !column.spelling.is_plain()) else { return };
+    let plain = |(file, values): &Valued| {
+        let Some(text) = &values[index] else { return Some(None) };
+        let own = written.column(&file.name, key).filter(|own| own.is_comparable(spelled))?;
+        // Earlier releases recorded no spellings.
+        own.plain_text(text).or_else(|| spelled.plain_text(text)).map(Some)
+    };
+    let Some(texts) = files.iter().map(plain).collect::<Option<Vec<_>>>() else { return };
+    for ((_, values), text) in files.iter_mut().zip(texts) {
+        values[index] = text;
     }
 }
 

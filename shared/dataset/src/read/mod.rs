@@ -140,7 +140,7 @@ impl UnfinishedCopy {
 }
 
 impl OpenDataset {
-    fn read(paths: &[PathBuf], reader: PartReader<'_>) -> Result<Self, DatasetError> {
+    fn read(paths: &[PathBuf], mut reader: PartReader<'_>) -> Result<Self, DatasetError> {
         let (mut ready, inferred, versions) = reader.table(paths)?;
         let PartReader { options, storage, .. } = reader;
         let usage = &options.usage;

@@ -49,6 +49,7 @@ impl ReadOptions {
             is_sheet,
             calculated: self.usage.calculated.clone(),
             roles: self.usage.roles.clone(),
+            ..InferRules::default()
         }
     }
 }

@@ -8,6 +8,7 @@ use super::options::{ReadOptions, TableUse};
 use super::pattern::{FileOrigin, FoundFile};
 use super::sheet::{SheetFacts, sheet_to_csv};
 use crate::cancel::Cancel;
+use crate::dir::WrittenTypes;
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
 use crate::temporary::is_memory_file;
@@ -21,8 +22,8 @@ use quipu_calc::table::{
 };
 use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::{CountedRows, PartLocation, TablePart};
-use quipu_spec::job::TableFormat;
-use std::collections::HashMap;
+use quipu_spec::job::{Spelling, TableFormat};
+use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek};
@@ -68,6 +69,8 @@ const OTHER_KINDS: [(usize, &[u8], &str); 14] = [
 pub(super) struct ReadyPart {
     pub(super) part: TablePart,
     options: InferOptions,
+    /// Whether the file is CSV that a manifest lists.
+    is_written: bool,
     /// Notes for the user on how the original file was converted.
     pub(super) remarks: Vec<String>,
     /// Warnings about the conversion.
@@ -96,8 +99,10 @@ pub(super) struct PartReader<'a> {
     pub(super) cancel: &'a Cancel,
     /// The total bytes written to all temporary copies so far.
     pub(super) copied: Arc<AtomicU64>,
-    /// The type inference rules: index 0 for text files, and index 1 for spreadsheets.
-    rules: [Arc<InferRules>; 2],
+    /// What the manifests record about the table's files.
+    pub(super) written: WrittenTypes,
+    /// The type inference rules: index 0 for text files, 1 for spreadsheets, and 2 for CSV files that a manifest lists.
+    rules: [Arc<InferRules>; 3],
     /// The canonical paths of the directories of the files so far.
     dirs: Mutex<HashMap<OsString, PathBuf>>,
     /// The types and the schema of the latest columnar file.
@@ -142,15 +147,25 @@ struct Begun {
 
 impl<'a> PartReader<'a> {
     pub(super) fn new(options: &'a ReadOptions, storage: SharedStorage, cancel: &'a Cancel) -> Self {
-        let rules = [false, true].map(|is_sheet| Arc::new(options.infer_rules(is_sheet)));
+        let rules = [(false, false), (true, false), (false, true)]
+            .map(|(is_sheet, has_header)| Arc::new(InferRules { has_header, ..options.infer_rules(is_sheet) }));
         Self {
             options,
             storage,
             cancel,
             copied: Arc::default(),
+            written: WrittenTypes::default(),
             rules,
             dirs: Mutex::default(),
             latest: Mutex::default(),
+        }
+    }
+
+    /// Makes the reader use what the manifests record, instead of detecting it.
+    pub(super) fn use_manifests(&mut self, written: WrittenTypes, spellings: &BTreeMap<String, Spelling>) {
+        self.written = written;
+        for rules in self.rules.iter_mut().filter(|rules| !rules.is_sheet) {
+            Arc::make_mut(rules).recorded.clone_from(spellings);
         }
     }
 
@@ -230,6 +245,8 @@ impl<'a> PartReader<'a> {
         let name = file.name.clone();
         let read = |error| DatasetError::read(&file.name, error);
         let Begun { head, rest, location, local } = self.begin(&file.origin).map_err(read)?;
+        let written_delimiter = self.written.delimiter(&name, &head, head.len() < HEAD_BYTES);
+        let is_written = written_delimiter.is_some();
         let is_workbook = head.starts_with(ZIP);
         if self.options.sheet.is_some() && !is_workbook {
             return Err(DatasetError::options(format!(
@@ -237,22 +254,26 @@ impl<'a> PartReader<'a> {
             )));
         }
         let (extension, data) = (extension_of(&name), |error| DatasetError::convert(&file.name, error));
-        let format =
-            |head: &[u8]| if is_workbook { Ok(TableFormat::Csv) } else { self.format(&file.name, &extension, head) };
+        let format = |head: &[u8]| {
+            if is_workbook || is_written { Ok(TableFormat::Csv) } else { self.format(&file.name, &extension, head) }
+        };
         let bytes = location.as_ref().map_or(0, |(_, bytes)| *bytes);
         let facts = FileFacts {
             format: &|head| format(head).ok(),
-            delimiter: if is_workbook { Some(b',') } else { self.options.delimiter },
+            delimiter: if is_workbook { Some(b',') } else { self.options.delimiter.or(written_delimiter) },
+            is_written,
             extension: &extension,
             avoids_copy: self.options.shared || bytes > TIDIED_BYTES_MAX,
             usage: &self.options.usage,
         };
         let ready = |part, head: &[u8], delimiter: Option<u8>| -> Result<_, DatasetError> {
             let options = InferOptions { format: format(head)?, delimiter: delimiter.unwrap_or(b',') };
-            let advice = (options.format == TableFormat::Csv).then(|| self.header_advice(head)).flatten();
+            let advice =
+                (options.format == TableFormat::Csv && !is_written).then(|| self.header_advice(head)).flatten();
             Ok(ReadyPart {
                 part,
                 options,
+                is_written,
                 remarks: Vec::new(),
                 warnings: Vec::new(),
                 guesses: LayoutGuesses::default(),
@@ -397,13 +418,14 @@ impl<'a> PartReader<'a> {
         let bytes = self.storage.open(&ready.part, None)?;
         let source = Arc::new(bytes.source()?);
         let (head, is_whole) = read_sample(Arc::clone(&source).reader(), ready.options, rows)?;
-        let rules = Arc::clone(&self.rules[usize::from(ready.sheet.is_some())]);
+        let rules = Arc::clone(&self.rules[if ready.is_written { 2 } else { usize::from(ready.sheet.is_some()) }]);
         let mut inferred = infer_with(&head, is_whole, ready.options, rules)?;
         let is_named = |name: &str| self.options.usage.names(name);
         // In a table of many objects, skip the check for a totals row, because reading the end of each object would
         // cost one more request.
         let is_far = matches!(ready.part.place, PartLocation::Object(_)) && rows < INFER_ROWS_MAX;
-        if ready.options.format == TableFormat::Csv && (is_whole || !is_far) && ready.background.is_none() {
+        let is_foreign_csv = ready.options.format == TableFormat::Csv && !ready.is_written;
+        if is_foreign_csv && (is_whole || !is_far) && ready.background.is_none() {
             let read_tail = || source.read_up_to(source.len().saturating_sub(TAIL_BYTES as u64), TAIL_BYTES);
             let tail = (!is_whole).then(read_tail).transpose()?;
             inferred.warnings.extend(totals_warning(&inferred.schema, &head, tail.as_deref(), &is_named));
@@ -411,7 +433,7 @@ impl<'a> PartReader<'a> {
         let merged = ready.sheet.iter().flat_map(|sheet| &sheet.merged_numbers);
         let is_used = |index: usize| inferred.schema.columns.get(index).is_some_and(|column| is_named(&column.name));
         let merged: Vec<_> = merged.filter(|(index, _)| is_used(**index)).map(|(_, warning)| warning).collect();
-        if ready.options.format == TableFormat::Csv && ready.sheet.is_none() && self.options.dialect.quote.is_none() {
+        if is_foreign_csv && ready.sheet.is_none() && self.options.dialect.quote.is_none() {
             let is_parsed = |index: usize| self.options.usage.parses(&inferred.schema.columns[index]);
             inferred.warnings.extend(quote_warning(&inferred.schema, &head, &is_parsed));
         }

@@ -71,8 +71,8 @@ impl DatasetWriter {
         if !keeps_rows(self.mode) || self.is_on_worker {
             return None;
         }
-        let latest = manifest.runs.iter().rfind(|run| run.files.iter().any(|file| file.rows > 0))?;
-        let (root, old, new) = (&self.dir.root, &latest.columns, self.planned_types());
+        let latest = manifest.runs.iter().rfind(|run| run.has_rows())?;
+        let (root, old, new) = (&self.dir.root, &latest.columns, self.planned_types(self.typed_program().as_ref()));
         if old.is_empty() || new.is_empty() {
             return None;
         }
@@ -95,7 +95,7 @@ impl DatasetWriter {
         ))
     }
 
-    /// Returns a predicate that tells, from a file's relative path, whether this commit replaces the file.
+    /// Returns a predicate that tells, from a file's relative path, whether this commit replaces a file of unknown types.
     pub(super) fn replaces(&self) -> impl Fn(&str) -> bool + use<> {
         let written = self.run.files.iter().filter(|file| file.rows > 0);
         let partitions: HashSet<_> = written.map(|file| partition_key(directory_of(&file.path))).collect();
@@ -115,7 +115,11 @@ impl DatasetWriter {
         if old.has_aborted(&self.run.id) {
             return Err(self.dir.aborted(&self.run.id));
         }
-        let replaces = self.replaces();
+        let replaced = match self.mode {
+            CommitMode::OverwritePartitions => self.run.files_beside(|file| file.rows > 0, &partition_by, &old.runs),
+            _ => HashSet::new(),
+        };
+        let replaces = |path: &str| self.mode == CommitMode::Overwrite || replaced.contains(path);
         let read = if self.mode.replaces_rows() { self.read.as_ref() } else { None };
         if read.is_some_and(|read| old.has_changed(read, |file| replaces(&file.path))) {
             return Err(DatasetError::InvalidData {
@@ -156,13 +160,13 @@ impl DatasetWriter {
             (&old.types, &old.columns) != (&run.types, &run.columns)
                 && matches!(&old.files[..], [file] if file.rows == 0)
         };
-        if run.files.iter().any(|file| file.rows > 0) && new.runs.iter().any(is_guess) {
+        if run.has_rows() && new.runs.iter().any(is_guess) {
             new.remove_files(|file| file.rows == 0);
         }
         match self.check_types(&new) {
             // The types conflict, but the run has no rows, so its types may be only guesses. Drop the types and the
             // run's empty file instead of failing.
-            Err(_) if run.files.iter().all(|file| file.rows == 0) => {
+            Err(_) if !run.has_rows() => {
                 (run.files, run.types, run.columns) = Default::default();
             }
             checked => checked?,
@@ -170,7 +174,7 @@ impl DatasetWriter {
         if !new.partition_by.is_empty() {
             // Do not mix a file without rows with partitioned files. That file is in no partition directory, and other
             // programs fail to read the mixture.
-            if run.files.iter().any(|file| file.rows > 0) {
+            if run.has_rows() {
                 new.remove_files(|file| file.rows == 0);
             } else if new.files().next().is_some() {
                 run.files.clear();
@@ -180,7 +184,7 @@ impl DatasetWriter {
         Ok(new)
     }
 
-    fn refusal(&self, what: &str, hint: &'static str) -> DatasetError {
+    pub(super) fn refusal(&self, what: &str, hint: &'static str) -> DatasetError {
         DatasetError::InvalidData { message: format!("{} holds a dataset {what}", self.dir.root), hint: Some(hint) }
     }
 
@@ -288,7 +292,7 @@ impl DatasetWriter {
                 return Err(self.in_doubt(error));
             }
             let mut new = self.manifest_after(&seen.manifest)?;
-            self.check_text_types(&new)?;
+            self.unite_text(&mut new)?;
             if tries == 0 {
                 self.prepare(&inventory, &seen.manifest, nearby)?;
             }

@@ -67,7 +67,7 @@ impl DatasetWriter {
     }
 
     fn read_file_list(&mut self, file_list: &mut dyn Read) -> Result<(), DatasetError> {
-        self.run.columns = self.planned_types();
+        self.plan_columns();
         for shard in serde_json::Deserializer::from_reader(BufReader::new(file_list)).into_iter() {
             let ShardFiles { files, mut types, .. } =
                 shard.map_err(|error| DatasetError::FileList(error.to_string()))?;

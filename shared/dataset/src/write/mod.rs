@@ -7,6 +7,7 @@ mod direct;
 pub(crate) mod encode;
 mod enums;
 mod late;
+mod notation;
 mod overlap;
 mod partitions;
 mod precision;
@@ -269,6 +270,7 @@ impl DatasetWriter {
             types: BTreeMap::new(),
             columns: BTreeMap::new(),
             fingerprint: repeat::fingerprint(&spec, &origin, mode, read.is_some()),
+            spellings: BTreeMap::new(),
             files: Vec::new(),
         };
         Self {
@@ -341,17 +343,30 @@ impl DatasetWriter {
             header = read_header(&mut results).map_err(broken)?;
             self.run.columns = column_types(&header).map_err(broken)?;
         } else {
-            self.run.columns = self.planned_types();
+            self.plan_columns();
         }
         self.claim()?;
         self.write_files(Read::chain(&header[..], results))
     }
 
-    /// Returns the formula type of each output column, found by compiling the job for Parquet output. The map is empty
-    /// for groups that are written as text, whose types readers infer.
-    fn planned_types(&self) -> BTreeMap<String, String> {
+    /// Compiles the job for Parquet output, whose header has the type of each column.
+    fn typed_program(&self) -> Option<JobProgram> {
+        let spec = JobSpec { format: RowFormat::Parquet, sink: None, ..self.spec.clone() };
+        JobProgram::compile(&spec, &self.limits, TierChoice::Auto).ok()
+    }
+
+    /// Records the types and spellings of the run's columns.
+    fn plan_columns(&mut self) {
+        let program = self.typed_program();
+        self.run.columns = self.planned_types(program.as_ref());
+        self.run.spellings = program.map(|program| self.planned_spellings(&program)).unwrap_or_default();
+    }
+
+    /// Returns the formula type of each output column of the [`Self::typed_program`]. The map is empty for groups that
+    /// are written as text, whose types readers infer.
+    fn planned_types(&self, program: Option<&JobProgram>) -> BTreeMap<String, String> {
         let has_types = !self.spec.reduces() || self.spec.format == RowFormat::Parquet;
-        let header = if has_types { self.planned_header() } else { None };
+        let header = if has_types { program.and_then(|program| empty_results(program).ok()) } else { None };
         header.and_then(|header| column_types(&header).ok()).unwrap_or_default()
     }
 

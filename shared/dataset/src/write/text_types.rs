@@ -5,26 +5,20 @@
 //! files show whether a column is empty, so they are read if the recorded types conflict.
 
 use super::DatasetWriter;
-use crate::dir::layout::staged_path;
+use super::notation::infer_written;
 use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::common_text_type;
-use quipu_calc::table::{InferOptions, infer};
-use quipu_spec::job::{ColumnType, RowFormat, TableFormat};
+use quipu_calc::table::{INFER_ROWS_MAX, InferOptions, read_sample};
+use quipu_spec::job::ColumnType;
 
 /// The maximum number of a run's files that are sampled to find out whether a column has any value.
 const FILES_READ_MAX: usize = 8;
 
 impl DatasetWriter {
     /// Fails if a column of the last run in `manifest` has values whose type is incompatible with every earlier run.
-    pub(super) fn check_text_types(&self, manifest: &Manifest) -> Result<(), DatasetError> {
-        let format = match self.splitter.format {
-            RowFormat::Csv => TableFormat::Csv,
-            RowFormat::Ndjson => TableFormat::Ndjson,
-            _ => return Ok(()),
-        };
-        let options = InferOptions { format, delimiter: self.splitter.delimiter };
+    pub(super) fn check_text_types(&self, manifest: &Manifest, options: InferOptions) -> Result<(), DatasetError> {
         let Some((own, earlier)) = manifest.runs.split_last() else { return Ok(()) };
         for (name, new) in &own.columns {
             let (mut fitting, mut conflicting) = (Vec::new(), Vec::new());
@@ -49,8 +43,10 @@ impl DatasetWriter {
     /// Returns whether `column` has a non-null value in the sampled first rows of the run's files, staged or published.
     fn has_values(&self, run: &DatasetRun, column: &str, options: InferOptions) -> bool {
         for file in run.files.iter().filter(|file| file.rows > 0).take(FILES_READ_MAX) {
-            let read = |path: &str| infer(self.dir.open_run_file(path)?, options).ok();
-            let Some(head) = read(&staged_path(&file.path)).or_else(|| read(&file.path)) else { continue };
+            let sample = self.open_file(file).and_then(|file| read_sample(file, options, INFER_ROWS_MAX).ok());
+            let Some(head) = sample.and_then(|(head, is_whole)| infer_written(&head, is_whole, options)) else {
+                continue;
+            };
             let index = head.schema.columns.iter().position(|own| same_name(&own.name, column));
             if index.is_some_and(|index| !head.empty.contains(&index)) {
                 return true;

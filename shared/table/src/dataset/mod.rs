@@ -18,6 +18,7 @@ mod summary;
 mod text;
 mod text_scan;
 mod union;
+mod written;
 
 pub use index::{DatasetIndex, JoinedPart};
 pub use quipu_columnar::may_append;
@@ -31,6 +32,8 @@ pub use summary::{ColumnSummary, TableSummary};
 pub use text::SliceRecords;
 pub use text_scan::{ScanProgress, TextScan};
 pub use union::{UnionOptions, common_text_type, declare_type, unite};
+pub(crate) use written::needed_order;
+pub use written::{WrittenColumn, written_delimiter};
 
 pub use columnar_parts::OpenParts;
 

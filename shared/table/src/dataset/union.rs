@@ -121,6 +121,7 @@ pub fn common_text_type(one: ColumnType, other: ColumnType) -> Option<ColumnType
 pub fn declare_type(part: &mut Inferred, index: usize, ty: ColumnType) {
     let column = &mut part.schema.columns[index];
     *column = TableColumn::new(&*column.name, &*column.variable, ty);
+    column.spelling = part.sample.rules.declared_spelling(column);
     if let Some(moments) = part.moments.get_mut(index) {
         *moments = None;
     }

@@ -5,9 +5,10 @@ use super::clock_times::ClockTimes;
 use crate::cell::{
     CellKind, EXACT_INT_MAX, MomentKind, classify, is_long_int, is_null_word, parse_float, parse_int, trim,
 };
+use crate::dataset::needed_order;
 use crate::shorten;
 use crate::spelling::{WrittenMoment, with_plain_digits};
-use quipu_spec::job::{ColumnType, DateOrder, NumberFormat};
+use quipu_spec::job::{ColumnType, DateOrder, NumberFormat, Spelling};
 use std::sync::Arc;
 
 /// Maximum number of bytes that are stored of an example cell. Messages show fewer bytes than this.
@@ -177,6 +178,8 @@ impl DateTally {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Evidence {
     filled: u64,
+    /// The column's spelling according to the manifest of its dataset.
+    pub(super) recorded: Option<Spelling>,
     pub(super) booleans: u64,
     /// The number of JSON strings `"NaN"`, `"inf"` and `"-inf"`. They are read as floats if the column's other values
     /// are numbers, and as text otherwise.
@@ -291,6 +294,16 @@ fn is_utc(time: &[u8]) -> bool {
 }
 
 impl Evidence {
+    /// Returns the number format that the user or a manifest specifies.
+    pub(super) fn given_numbers(&self, rules: &InferRules) -> Option<NumberFormat> {
+        rules.numbers.or_else(|| self.recorded?.numbers)
+    }
+
+    /// Returns the date order that the user or a manifest specifies.
+    pub(super) fn given_order(&self, rules: &InferRules) -> Option<DateOrder> {
+        rules.date_order.or_else(|| needed_order(self.recorded?))
+    }
+
     pub(super) fn filled(&self) -> u64 {
         self.filled
     }
@@ -341,7 +354,7 @@ impl Evidence {
             CellKind::Int | CellKind::Float => self.numerals.add(trim(cell.text)),
         }
         let plain = NumberKind::new(kind, cell.text);
-        let (point, other) = match rules.numbers {
+        let (point, other) = match self.given_numbers(rules) {
             _ if !is_spelled && kind == CellKind::Float => (plain, NumberKind::Text),
             _ if !is_spelled => (plain, plain),
             Some(given) => (plain, NumberKind::in_format(given, cell.text)),
@@ -387,8 +400,9 @@ impl Evidence {
         let written = if iso.is_none() { WrittenMoment::parse(text) } else { None };
         let kind = iso.or(written.map(|moment| moment.kind));
         self.has_offsets |= kind == Some(MomentKind::Absolute) && !is_utc(text);
+        let given_order = self.given_order(rules);
         for (tally, order) in self.dates.iter_mut().zip([DateOrder::Dmy, DateOrder::Mdy]) {
-            let written = written.filter(|moment| moment.microseconds(rules.date_order.unwrap_or(order)).is_some());
+            let written = written.filter(|moment| moment.microseconds(given_order.unwrap_or(order)).is_some());
             if let Some(moment) = written {
                 self.written.offer(cell);
                 self.needs_order |= moment.needs_order();
@@ -403,6 +417,7 @@ impl Evidence {
     /// Merges in the statistics of the same column from a later file, whose name is `file`.
     pub(super) fn merge(&mut self, later: &Self, file: &str) {
         self.filled += later.filled;
+        self.recorded = self.recorded.or(later.recorded);
         self.booleans += later.booleans;
         self.float_words += later.float_words;
         self.nested += later.nested;

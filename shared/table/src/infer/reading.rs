@@ -90,7 +90,7 @@ fn has_only_numbers(seen: &Evidence) -> bool {
 fn own_format(seen: &Evidence) -> Option<NumberFormat> {
     let (tally, format) = match (seen.point.exclusive.is_some(), seen.other.exclusive.is_some()) {
         (true, false) => (&seen.point, NumberFormat::POINT),
-        (false, true) => (&seen.other, NumberFormat::COMMA),
+        (false, true) => (&seen.other, seen.recorded.and_then(|own| own.numbers).unwrap_or(NumberFormat::COMMA)),
         _ => return None,
     };
     // An IP address such as 192.168.100.200 looks like a number with thousands separators, but must not determine the
@@ -141,7 +141,7 @@ impl Settled<'_> {
         let (format, tally) = self.number_format(seen, given);
         reading.column.ty = seen.type_under(tally);
         let has_misfits = seen.in_either == seen.filled() && tally.numbers() < seen.filled();
-        if self.rules.numbers.is_some() && has_misfits {
+        if seen.given_numbers(self.rules).is_some() && has_misfits {
             // Keep the column numeric, so that a row fails if its number is not in the format that the user specified.
             reading.column.ty = ColumnType::Float;
         }
@@ -174,7 +174,7 @@ impl Settled<'_> {
         if self.delimiter.is_none() && !self.rules.is_sheet {
             return plain;
         }
-        if let Some(format) = self.rules.numbers {
+        if let Some(format) = seen.given_numbers(self.rules) {
             let has_own_points =
                 seen.point.exclusive.is_some() && !seen.other.exclusive.is_some() && !seen.ambiguous.is_some();
             return if has_own_points && given.is_none() { plain } else { (Some(format), &seen.other) };
@@ -190,6 +190,7 @@ impl Settled<'_> {
         let shared_format = if takes_others { self.numbers.filter(spreads) } else { None };
         match own_format(seen).or(shared_format) {
             _ if seen.spaced > 0 && seen.spaced == seen.filled() => plain,
+            Some(NumberFormat::COMMA) if seen.recorded.is_some() => plain,
             Some(NumberFormat::COMMA) => (Some(NumberFormat::COMMA), &seen.other),
             None if seen.ambiguous.is_some() || !is_open => plain,
             _ if seen.point.numbers() > seen.plain.numbers() => (Some(NumberFormat::POINT), &seen.point),
@@ -207,7 +208,7 @@ impl Settled<'_> {
             std::cmp::Ordering::Greater => Some(DateOrder::Dmy),
             std::cmp::Ordering::Less => Some(DateOrder::Mdy),
         };
-        let order = self.rules.date_order.or(own);
+        let order = seen.given_order(self.rules).or(own);
         let tally = if month_first.count > day_first.count { month_first } else { day_first };
         let column = &mut reading.column;
         if order.is_some() && tally.count == seen.filled() {
@@ -216,9 +217,9 @@ impl Settled<'_> {
             column.needs_offset = tally.kind == Some(MomentKind::Absolute);
         }
         let is_written = seen.written.is_some() && (is_given || reading.moments.is_some());
-        if is_written || (self.rules.date_order.is_some() && (is_given || reading.moments.is_some())) {
+        if is_written || (seen.given_order(self.rules).is_some() && (is_given || reading.moments.is_some())) {
             column.spelling.dates = order;
-            column.spelling.short_years = seen.has_short_years || self.rules.date_order.is_some();
+            column.spelling.short_years = seen.has_short_years || seen.given_order(self.rules).is_some();
         }
         tally
     }
@@ -230,7 +231,7 @@ impl Settled<'_> {
             Some(DateOrder::Mdy) if seen.needs_order => ", with the month first",
             _ => "",
         };
-        let written = if self.rules.date_order.is_none() { seen.written.get() } else { None };
+        let written = if seen.given_order(self.rules).is_none() { seen.written.get() } else { None };
         reading.note = written.map(|date| format!("column {name:?} has dates such as {}{order}", date.shown()));
         let mut doubts = Vec::new();
         if seen.has_short_years
@@ -279,7 +280,7 @@ impl Settled<'_> {
             (reading.column.ty, reading.keeps_text) = (ColumnType::String, true);
             return;
         }
-        if let (Some(format), None) = (column.spelling.numbers, self.rules.numbers) {
+        if let (Some(format), None) = (column.spelling.numbers, seen.given_numbers(self.rules)) {
             let what = if format == NumberFormat::COMMA { "a decimal comma" } else { "a decimal point" };
             let example = tally.exclusive.get().or(seen.ambiguous.get());
             reading.note =
@@ -334,7 +335,7 @@ impl Settled<'_> {
             Some(format) => format == NumberFormat::COMMA,
             None => self.delimiter != Some(b',') || looks_grouped,
         };
-        if !is_open || !is_doubtful {
+        if !is_open || !is_doubtful || seen.recorded.is_some() {
             return None;
         }
         let example = seen.ambiguous.get()?;

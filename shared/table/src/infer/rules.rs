@@ -1,6 +1,7 @@
 //! The inputs to type inference that come from the user's options and the job's formulas.
 
-use quipu_spec::job::{DateOrder, NumberFormat, TableColumn};
+use crate::dataset::WrittenColumn;
+use quipu_spec::job::{DateOrder, NumberFormat, Spelling, TableColumn};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A way in which a job uses a column.
@@ -56,9 +57,23 @@ pub struct InferRules {
     pub calculated: Option<BTreeSet<String>>,
     /// The ways in which the job uses each column, apart from the calculations listed in `calculated`.
     pub roles: ColumnRoles,
+    /// Whether the first record of a CSV file is known to be its header.
+    pub has_header: bool,
+    /// The spellings that a dataset's manifest records, by trimmed lowercase header. `numbers` and `date_order`
+    /// override them.
+    pub recorded: BTreeMap<String, Spelling>,
 }
 
 impl InferRules {
+    pub(super) fn recorded_for(&self, header: &str) -> Option<Spelling> {
+        if self.recorded.is_empty() { None } else { self.recorded.get(&header.trim().to_lowercase()).copied() }
+    }
+
+    /// Returns the spelling of a column whose type is declared, and not inferred.
+    pub(crate) fn declared_spelling(&self, column: &TableColumn) -> Spelling {
+        WrittenColumn::new(column.ty, self.recorded_for(&column.name).unwrap_or_default()).spelling
+    }
+
     /// Returns whether a lowercase word, such as the name of a function, is known to occur in a calculation.
     pub(super) fn is_in_calculation(&self, word: &str) -> bool {
         match &self.calculated {

@@ -74,8 +74,11 @@ pub(crate) fn unite_spellings(
     let mut united = unite(&parts.iter().map(|(file, _)| *file).zip(&adjusted).collect::<Vec<_>>())?;
     let file_columns = united.schema.columns.len().saturating_sub(path_columns);
     for (position, key) in keys(&united.schema.columns[..file_columns]).enumerate().collect::<Vec<_>>() {
-        let Some((reading, _)) = table_reading(key) else { continue };
         let column = &mut united.schema.columns[position];
+        let Some((reading, _)) = table_reading(key) else {
+            column.spelling = model.sample.rules.declared_spelling(column);
+            continue;
+        };
         column.spelling = reading.column.spelling;
         let column = column.clone();
         united.report(ColumnReading { column, ..reading.clone() });

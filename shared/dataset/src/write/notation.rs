@@ -1,0 +1,454 @@
+//! Keeps a CSV or NDJSON dataset readable with one delimiter, and with one spelling for each column.
+//!
+//! Text output keeps the notation of its input, so runs may differ. A commit chooses a notation in which every cell
+//! keeps its value, or is refused. A run without recorded spellings is either plain or of an earlier release, and only
+//! its files show which.
+
+use super::DatasetWriter;
+use crate::dir::layout::staged_path;
+use crate::dir::{DatasetRun, Manifest};
+use crate::error::DatasetError;
+use quipu_calc::program::JobProgram;
+use quipu_calc::render::{OutputCell, own_names};
+use quipu_calc::table::columnar::same_name;
+use quipu_calc::table::dataset::{OPENED_AT_ONCE, WrittenColumn, in_parallel, written_delimiter};
+use quipu_calc::table::{
+    InferOptions, InferRules, Inferred, RECORD_BYTES_MAX, decimal_separator, infer_with, standard_json,
+};
+use quipu_spec::dataset::DatasetFile;
+use quipu_spec::job::{ColumnType, DateOrder, JobKind, NumberFormat, RowFormat, Spelling, TableFormat};
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read};
+use std::sync::Arc;
+
+/// The number of bytes of a file from which an unrecorded notation is inferred.
+const SAMPLE_BYTES: usize = 256 * 1024;
+
+/// Infers the schema of a file that a run wrote.
+pub(super) fn infer_written(head: &[u8], is_whole: bool, options: InferOptions) -> Option<Inferred> {
+    infer_with(head, is_whole, options, Arc::new(InferRules { has_header: true, ..InferRules::default() })).ok()
+}
+
+fn example(column: WrittenColumn) -> String {
+    match (column.spelling.numbers, column.spelling.dates) {
+        (Some(format), _) => format!("1{}234{}5", char::from(format.thousands), char::from(format.decimal)),
+        (_, Some(DateOrder::Dmy)) => "31/01/2025".into(),
+        (_, Some(DateOrder::Mdy)) => "01/31/2025".into(),
+        _ if matches!(column.ty, ColumnType::Date | ColumnType::Timestamp) => "2025-01-31".into(),
+        _ => "1234.5".into(),
+    }
+}
+
+impl DatasetWriter {
+    /// Returns the value of [`DatasetRun::spellings`] for the job of `program`. The run's types must be set.
+    pub(super) fn planned_spellings(&self, program: &JobProgram) -> BTreeMap<String, Spelling> {
+        let mut spellings = BTreeMap::new();
+        let JobKind::Map { schema, .. } = &self.spec.kind else { return spellings };
+        let decimal = match (schema.format, self.splitter.format) {
+            (TableFormat::Csv, RowFormat::Csv) => decimal_separator(schema),
+            (TableFormat::Ndjson, RowFormat::Csv | RowFormat::Ndjson) => b'.',
+            _ => return spellings,
+        };
+        let (layout, inputs) = (program.layout(), own_names(schema));
+        let names = layout.headers(|input| inputs.get(input).copied().unwrap_or_default());
+        for (cell, name) in layout.cells().iter().zip(names) {
+            let Some(column) = self.run.column(name) else { continue };
+            let spelling = match cell {
+                OutputCell::Input(input) if let Some(own) = schema.columns.get(*input) => {
+                    WrittenColumn::new(column.ty, own.spelling).spelling
+                }
+                _ if column.has_fractions() && decimal != b'.' => {
+                    Spelling { numbers: Some(NumberFormat { decimal, thousands: b'.' }), ..Spelling::default() }
+                }
+                _ => Spelling::default(),
+            };
+            if column.has_fractions() || !spelling.is_plain() {
+                spellings.insert(name.to_owned(), spelling);
+            }
+        }
+        // With another delimiter, a reader would doubt that the point in 1.125 is a decimal point.
+        if self.splitter.delimiter == b',' && spellings.values().all(Spelling::is_plain) {
+            spellings.clear();
+        }
+        spellings
+    }
+
+    /// Records in `manifest`, whose last run is this one, how all its text files are read together.
+    ///
+    /// # Errors
+    /// If their delimiters, types or spellings do not allow that.
+    pub(super) fn unite_text(&self, manifest: &mut Manifest) -> Result<(), DatasetError> {
+        let recorded = manifest.delimiter.take();
+        let options = match self.splitter.format {
+            RowFormat::Csv => {
+                let delimiter = self.unite_delimiters(manifest, recorded)?;
+                InferOptions { format: TableFormat::Csv, delimiter }
+            }
+            RowFormat::Ndjson => InferOptions { format: TableFormat::Ndjson, delimiter: b',' },
+            _ => return Ok(()),
+        };
+        manifest.delimiter = (options.delimiter != b',').then_some(options.delimiter);
+        self.check_text_types(manifest, options)?;
+        self.unite_spellings(manifest, options)
+    }
+
+    fn unite_delimiters(&self, manifest: &mut Manifest, recorded: Option<u8>) -> Result<u8, DatasetError> {
+        let new = self.splitter.delimiter;
+        let Some((own, earlier)) = manifest.runs.split_last_mut() else { return Ok(new) };
+        let old = match earlier.iter().rfind(|run| !run.files.is_empty()) {
+            Some(run) => recorded.unwrap_or_else(|| {
+                let detect =
+                    |(head, is_whole): (Vec<u8>, _)| written_delimiter(&head, is_whole, &run.columns, Some(new));
+                self.sample(run).map_or(new, detect)
+            }),
+            None => b',',
+        };
+        // A file of one column can be read with any delimiter that its cells lack.
+        let fits = |run: &DatasetRun, written: u8, read: u8| {
+            run.files.iter().all(|file| {
+                self.first_record(file, written, &mut |record| Some(record.len())) == Some(Some(1))
+                    && self.first_record(file, read, &mut |record| (record.len() > 1).then_some(())) == Some(None)
+            })
+        };
+        if old == new || fits(own, new, old) {
+            return Ok(old);
+        }
+        if earlier.iter().all(|run| fits(run, old, new)) {
+            return Ok(new);
+        }
+        if !own.has_rows() {
+            own.files.clear();
+            return Ok(old);
+        }
+        if !earlier.iter().any(DatasetRun::has_rows) {
+            manifest.remove_files(|file| file.rows == 0);
+            return Ok(new);
+        }
+        Err(self.refusal(
+            &format!("whose columns are separated by {:?}, and not by {:?}", char::from(old), char::from(new)),
+            "nothing was committed; CSV keeps the delimiter of its input, so convert the input, or keep the dataset as Parquet",
+        ))
+    }
+
+    fn unite_spellings(&self, manifest: &mut Manifest, options: InferOptions) -> Result<(), DatasetError> {
+        let mut runs = Vec::from_iter(manifest.runs.iter_mut().filter(|run| run.has_rows()));
+        if runs.len() < 2 || !self.run.has_rows() || runs.iter().all(|run| run.columns.is_empty()) {
+            return Ok(());
+        }
+        // An ordinary append reads only one file, however many runs there are.
+        if runs.iter().all(|run| run.spellings.is_empty()) {
+            runs.drain(..runs.len() - 2);
+        }
+        let columns = in_parallel(&runs, OPENED_AT_ONCE, |run| self.file_columns(run, options));
+        for (key, (name, new)) in columns.last().into_iter().flatten() {
+            let all = columns.iter().enumerate().filter_map(|(index, own)| Some((index, own.get(key)?)));
+            let all = Vec::from_iter(all.filter(|(_, (_, column))| column.is_comparable(*new)));
+            let mut candidates = Vec::new();
+            for (_, (_, column)) in &all {
+                if !candidates.contains(&column.spelling) {
+                    candidates.push(column.spelling);
+                }
+            }
+            let others = all.iter().map(|(_, (_, column))| *column).filter(|old| old.spelling != new.spelling);
+            let Some(old) = others.min_by_key(|old| old.is_read_by(new.spelling)) else { continue };
+            let misfits = |common: Spelling| all.iter().filter(move |(_, (_, column))| !column.is_read_by(common));
+            candidates.sort_by_key(|common| misfits(*common).count());
+            let fits = |common: &Spelling| {
+                misfits(*common)
+                    .all(|(index, (_, column))| self.keeps_values(runs[*index], name, *column, *common, options))
+            };
+            let Some(common) = candidates.into_iter().find(fits) else {
+                return Err(self.refusal(
+                    &format!("whose column {name:?} is written like {}, and not like {}", example(old), example(*new)),
+                    "nothing was committed; text keeps the spelling of its input, so convert the input, or keep the dataset as Parquet",
+                ));
+            };
+            for (index, (name, _)) in all {
+                if let Some(recorded) = runs[index].spellings.get_mut(name) {
+                    *recorded = common;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn knows_spellings(&self, run: &DatasetRun) -> bool {
+        !run.spellings.is_empty() || (run.id == self.run.id && !run.columns.is_empty())
+    }
+
+    /// Returns the names, types and spellings of a run's columns other than partitions, by their folded names.
+    fn file_columns(&self, run: &DatasetRun, options: InferOptions) -> BTreeMap<String, (String, WrittenColumn)> {
+        let mut columns = Vec::from_iter(run.columns.keys().filter_map(|name| Some((name.clone(), run.column(name)?))));
+        if !self.knows_spellings(run)
+            && let Some((head, is_whole)) = self.sample(run)
+            && let Some(inferred) = infer_written(&head, is_whole, options)
+        {
+            columns.extend(inferred.schema.columns.into_iter().map(|column| {
+                let ty = run.column(&column.name).map_or(column.ty, |recorded| recorded.ty);
+                (column.name, WrittenColumn::new(ty, column.spelling))
+            }));
+        }
+        columns.retain(|(name, _)| !self.splitter.partition_by.iter().any(|key| key.trim() == name.trim()));
+        columns.into_iter().map(|column| (column.0.trim().to_lowercase(), column)).collect()
+    }
+
+    /// Returns whether the run's cells in the column `name` keep their values if they are read with `spelling`.
+    fn keeps_values(
+        &self,
+        run: &DatasetRun,
+        name: &str,
+        own: WrittenColumn,
+        spelling: Spelling,
+        options: InferOptions,
+    ) -> bool {
+        let (other, is_known, mut has_changes) =
+            (WrittenColumn::new(own.ty, spelling), self.knows_spellings(run), false);
+        let mut decide = |cell: &str| match (own.key(cell), other.key(cell)) {
+            (Some(_), None) => Some(false),
+            // The sample was ambiguous, and this cell shows that an earlier release wrote the run with `spelling`.
+            (None, Some(_)) if !is_known => Some(true),
+            (Some(written), Some(read)) if written != read => {
+                has_changes = true;
+                is_known.then_some(false)
+            }
+            _ => None,
+        };
+        let verdict =
+            run.files.iter().find_map(|file| self.first_cell(file, name, options, &mut decide).unwrap_or(Some(false)));
+        verdict.unwrap_or(!has_changes)
+    }
+
+    /// Opens a run's file, staged or published.
+    pub(super) fn open_file(&self, file: &DatasetFile) -> Option<Box<dyn Read>> {
+        // The file may be published between the first two attempts.
+        [&file.path, &staged_path(&file.path), &file.path].into_iter().find_map(|path| self.dir.open_run_file(path))
+    }
+
+    /// Returns the start of the run's largest file, and whether that is the whole file.
+    fn sample(&self, run: &DatasetRun) -> Option<(Vec<u8>, bool)> {
+        let (file, mut head) = (run.files.iter().max_by_key(|file| file.rows)?, Vec::new());
+        let is_whole = self.open_file(file)?.take(SAMPLE_BYTES as u64).read_to_end(&mut head).ok()? < SAMPLE_BYTES;
+        Some((head, is_whole))
+    }
+
+    /// Returns the first result of `find` for the records of a CSV file, from its header on. The outer `None` means that
+    /// the file cannot be read.
+    fn first_record<T>(
+        &self,
+        file: &DatasetFile,
+        delimiter: u8,
+        find: &mut dyn FnMut(&csv::ByteRecord) -> Option<T>,
+    ) -> Option<Option<T>> {
+        let (source, mut record) = (self.open_file(file)?.take(RECORD_BYTES_MAX), csv::ByteRecord::new());
+        let mut reader =
+            csv::ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(source);
+        while reader.read_byte_record(&mut record).ok()? && reader.get_ref().limit() > 0 {
+            if let Some(found) = find(&record) {
+                return Some(Some(found));
+            }
+            reader.get_mut().set_limit(RECORD_BYTES_MAX);
+        }
+        (reader.get_ref().limit() > 0).then_some(None)
+    }
+
+    /// Like [`Self::first_record`], for the cells of the column `name`. In JSON, only strings have a spelling.
+    fn first_cell(
+        &self,
+        file: &DatasetFile,
+        name: &str,
+        options: InferOptions,
+        find: &mut dyn FnMut(&str) -> Option<bool>,
+    ) -> Option<Option<bool>> {
+        if options.format == TableFormat::Csv {
+            let mut position = None;
+            return self.first_record(file, options.delimiter, &mut |record| {
+                let Some(index) = position else {
+                    position = record.iter().position(|header| same_name(&String::from_utf8_lossy(header), name));
+                    return position.is_none().then_some(false);
+                };
+                find(str::from_utf8(record.get(index)?).ok()?)
+            });
+        }
+        let (mut lines, mut line) = (BufReader::new(self.open_file(file)?), Vec::new());
+        while (&mut lines).take(RECORD_BYTES_MAX).read_until(b'\n', &mut line).ok()? > 0 {
+            let json = standard_json(&line);
+            let object: BTreeMap<String, &RawValue> = serde_json::from_slice(&json).ok()?;
+            let mut cells = object.iter().filter(|(key, _)| same_name(key, name));
+            if let Some(found) = cells.find_map(|(_, cell)| find(&serde_json::from_str::<String>(cell.get()).ok()?)) {
+                return Some(Some(found));
+            }
+            line.clear();
+        }
+        Some(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::dir::layout::MANIFEST;
+    use crate::write::{OutputTarget, WriteOptions};
+    use crate::{Cancel, Config, DatasetError, OpenDataset, ReadOptions, open};
+    use quipu_spec::dataset::{DatasetRead, directory_of};
+    use quipu_spec::job::{ColumnType, DateOrder, JobSpec, NumberFormat};
+    use serde_json::{Value, json};
+    use std::fs;
+
+    /// A CSV dataset that is partitioned by `k`.
+    struct Scene {
+        directory: tempfile::TempDir,
+        options: ReadOptions,
+        replaces: bool,
+    }
+
+    impl Scene {
+        fn new() -> Self {
+            Self { directory: tempfile::tempdir().unwrap(), options: ReadOptions::default(), replaces: false }
+        }
+
+        fn root(&self) -> String {
+            format!("{}/d/", self.directory.path().display())
+        }
+
+        fn write(&self, text: &str) -> Result<(), DatasetError> {
+            let path = self.directory.path().join("input.csv");
+            fs::write(&path, text).unwrap();
+            let table = open(&[path], &self.options, &Cancel::default())?;
+            let names = Vec::from_iter(table.schema.columns.iter().map(|column| &column.variable));
+            let kind = json!({ "map": { "name": "result", "input": table.input(), "schema": table.schema } });
+            let spec: JobSpec =
+                serde_json::from_value(json!({ "kind": kind, "format": "csv", "select": names })).unwrap();
+            let options =
+                WriteOptions { partition_by: vec!["k".into()], append: !self.replaces, ..WriteOptions::default() };
+            let target = OutputTarget::new(&self.root(), options, &self.options.limits)?;
+            let target = if self.replaces { target.overwrite_partitions()? } else { target };
+            target.begin_run(spec, None)?.stage(&mut text.as_bytes())?.commit()
+        }
+
+        fn manifest(&self) -> crate::dir::Manifest {
+            serde_json::from_slice(&fs::read(self.root() + MANIFEST).unwrap()).unwrap()
+        }
+
+        /// Leaves the manifest as an earlier release writes it.
+        fn forget_notation(&self) {
+            let mut manifest = self.manifest();
+            manifest.delimiter = None;
+            manifest.runs.iter_mut().for_each(|run| run.spellings.clear());
+            fs::write(self.root() + MANIFEST, json!(manifest).to_string()).unwrap();
+        }
+
+        fn read(&self) -> OpenDataset {
+            open(&[self.root().into()], &ReadOptions::default(), &Cancel::default()).unwrap()
+        }
+
+        fn rows(&self) -> u64 {
+            self.read().local(&Config::default()).count_rows().unwrap()
+        }
+    }
+
+    #[test]
+    fn partitions_are_replaced_by_value() {
+        for (types, old, new, rows) in [
+            ("", "True", "true", 1),
+            ("", "1.50", "1.5", 1),
+            ("", "1", "1.0", 1),
+            ("", "0.0", "-0.0", 1),
+            ("", "\"1,5\"", "1.5", 1),
+            ("", "31/01/2024", "2024-01-31", 1),
+            ("", "2024-01-31 10:00:00", "2024-01-31T11:00:00+01:00", 1),
+            ("", "", "", 1),
+            ("", "03", "3", 2),
+            ("", "9007199254740993", "9007199254740992", 2),
+            ("k=int", "03", "3", 1),
+            ("k=decimal(2)", "10.00", "10", 1),
+            ("k=decimal(2)", "10", "1", 2),
+            ("k=string", "1.50", "1.5", 2),
+        ] {
+            for is_old_release in [false, true] {
+                let mut scene = Scene { replaces: true, ..Scene::new() };
+                scene.options.types = vec![types.into()];
+                scene.write(&format!("k,v\n{old},1\n")).unwrap();
+                if is_old_release {
+                    scene.forget_notation();
+                }
+                scene.write(&format!("k,v\n{new},2\n")).unwrap();
+                assert_eq!(scene.rows(), rows, "{old} and {new}");
+            }
+        }
+    }
+
+    #[test]
+    fn append_to_another_spelling_of_a_read_partition_conflicts() {
+        for (added, conflicts) in [("1.5", true), ("2.5", false)] {
+            let scene = Scene::new();
+            scene.write("k,v\n1.50,1\n").unwrap();
+            let run = scene.manifest().runs.remove(0);
+            let read =
+                DatasetRead { runs: [run.id].into(), partitions: [directory_of(&run.files[0].path).into()].into() };
+            scene.write(&format!("k,v\n{added},2\n")).unwrap();
+            assert_eq!(scene.manifest().has_changed(&read, |_| false), conflicts);
+        }
+    }
+
+    #[test]
+    fn append_is_refused_only_if_a_value_would_change() {
+        for (one, other, fits) in [
+            ("k,v\na,1.125\n", "k,v\na,\"1.000,5\"\n", false),
+            ("k,v\na,1.125\n", "k,v\na,\"1,000.5\"\n", true),
+            ("k,v\na,1e3\n", "k,v\na,\"1.000,5\"\n", true),
+            ("k,v\na,31/01/2025\n", "k,v\na,01/31/2025\n", false),
+            ("k,v\na,31/01/2025\n", "k,v\na,2025/01/31\n", true),
+            ("k,v\na,10\n", "k;v\na;1,5\n", true),
+            ("k,v\na,x;y\n", "k;v\na;x,y\n", false),
+            ("k,v,w\na,1,2\n", "k;v;w\na;1;2\n", false),
+        ] {
+            for (old, new, is_old_release) in [(one, other, false), (other, one, false), (other, one, true)] {
+                let scene = Scene::new();
+                scene.write(old).unwrap();
+                if is_old_release {
+                    scene.forget_notation();
+                }
+                assert_eq!(scene.write(new).is_ok(), fits, "{old} and {new}");
+                assert_eq!(scene.rows(), 1 + u64::from(fits));
+            }
+        }
+    }
+
+    #[test]
+    fn ambiguous_file_of_an_earlier_release_allows_an_append() {
+        let (scene, text) = (Scene::new(), "k;v;w\na;1.200;x\na;3;x\nb;1,5;x\n");
+        scene.write(text).unwrap();
+        scene.forget_notation();
+        scene.write(text).unwrap();
+    }
+
+    #[test]
+    fn reader_uses_the_recorded_spellings() {
+        let mut scene = Scene::new();
+        (scene.options.dialect.decimal, scene.options.dialect.date_order) = (Some(b','), Some(DateOrder::Dmy));
+        scene.write("k;n;d\n01/02/2025;1.200;01/02/2025\n").unwrap();
+        let table = scene.read();
+        assert_eq!(table.schema.columns[0].spelling.numbers, Some(NumberFormat::COMMA));
+        assert_eq!(table.schema.columns[1].ty, ColumnType::Date);
+        assert_eq!(table.parts()[0].values, [Some("2025-02-01".into())]);
+    }
+
+    #[test]
+    fn layout_of_a_listed_file_is_not_guessed() {
+        for text in
+            ["k;v\na;x,y\nb;z,w\n", "k,2023,2024\na,1,2\n", "k,Note\na,x;y;z\na,p;q;r\na,s;t;u\n", "k,BZh\na,1\n"]
+        {
+            let scene = Scene::new();
+            scene.write(text).unwrap();
+            assert_eq!(scene.rows(), text.lines().count() as u64 - 1, "{text}");
+        }
+    }
+
+    #[test]
+    fn ordinary_manifest_records_no_notation() {
+        let scene = Scene::new();
+        scene.write("k,v,d\na,1.5,2025-01-31\n").unwrap();
+        let manifest = json!(scene.manifest());
+        assert_eq!([&manifest["delimiter"], &manifest["runs"][0]["spellings"]], [&Value::Null; 2]);
+    }
+}
