@@ -4,7 +4,7 @@ use super::find::{FoundTable, find, too_many_files};
 use super::guesses::title_warning;
 use super::part::{PartReader, ReadyPart, format_of_extension};
 use super::pattern::{FileOrigin, FoundFile};
-use crate::dir::layout::dataset_dirs;
+use crate::dir::layout::{dataset_dirs, enclosing_dirs};
 use crate::dir::{DatasetVersion, WrittenTypes};
 use crate::error::DatasetError;
 use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
@@ -13,7 +13,7 @@ use quipu_calc::table::dataset::{
     respell_keys, respelled_keys, unite,
 };
 use quipu_calc::table::{INFER_ROWS_MAX, Inferred, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
-use quipu_spec::dataset::PartLocation;
+use quipu_spec::dataset::{PartLocation, directory_of};
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat};
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
@@ -106,6 +106,9 @@ impl PartReader<'_> {
         let options = UnionOptions { types: &types, is_read: &is_read, replaced_nulls: &usage.replaced_nulls };
         let mut united = unite(&named, columns, options)?;
         united.warnings.extend(skipped.into_iter().chain(check_related(&named)?));
+        if columns.len() > usize::from(self.options.file_column.is_some()) {
+            united.warnings.extend(named.iter().find_map(|(name, own)| shadowed_column(name, own)));
+        }
         if count < listed {
             united.notes.insert(0, format!("--where leaves {count} of {listed} files to read"));
         }
@@ -423,6 +426,21 @@ fn check_related(parts: &[(&str, &Inferred)]) -> Result<Option<TableWarning>, Da
     }
     let text = format!("{message}; a pattern such as 'DIR/sales-*' selects files");
     Ok(Some(TableWarning { column: None, text }))
+}
+
+/// Warns if a directory above the file's table, such as `v=7/` in `v=7/sales/a.csv`, replaces a column of the file. The
+/// table's own partitions get no warning, because many programs store their values in the files too.
+fn shadowed_column(name: &str, own: &Inferred) -> Option<TableWarning> {
+    enclosing_dirs(directory_of(name)).last()?.split('/').find_map(|directory| {
+        let (key, _) = directory.split_once('=')?;
+        let column = own.schema.columns.iter().find(|column| same_name(&column.name, key))?;
+        let text = format!(
+            "column {:?} gets its value from the directory {directory}, although {name} stores it; to read the stored \
+             values, give --no-partitions or a path without that directory",
+            column.name
+        );
+        Some(TableWarning { column: None, text })
+    })
 }
 
 /// Fails if a file contains a column that the other files get from a partition directory, while its own path has no

@@ -370,12 +370,6 @@ impl DatasetWriter {
         header.and_then(|header| column_types(&header).ok()).unwrap_or_default()
     }
 
-    /// Returns the job's results as Parquet, without rows.
-    fn planned_header(&self) -> Option<Vec<u8>> {
-        let spec = JobSpec { format: RowFormat::Parquet, sink: None, ..self.spec.clone() };
-        empty_results(&JobProgram::compile(&spec, &self.limits, TierChoice::Auto).ok()?).ok()
-    }
-
     fn write_files(&mut self, results: impl BufRead) -> Result<(), DatasetError> {
         let (mut failure, enum_columns) = (None, EnumColumns::default());
         let extends_parquet = self.splitter.format == RowFormat::Parquet && enums::keeps_rows(self.mode);

@@ -1,9 +1,9 @@
 //! Warns if appended Parquet has another scale, unit or float width than the dataset. Quipu reads such files together,
 //! but programs that take the types of the first file silently round or misread the others.
 
-use super::DatasetWriter;
 use super::enums::keeps_rows;
 use super::split::schema_of;
+use super::{DatasetWriter, empty_results};
 use crate::dir::Manifest;
 use arrow_schema::DataType;
 use quipu_calc::table::columnar::same_name;
@@ -14,8 +14,8 @@ impl DatasetWriter {
         if !keeps_rows(self.mode) || self.is_on_worker || self.splitter.format != RowFormat::Parquet {
             return None;
         }
-        let latest = manifest.runs.iter().rfind(|run| run.files.iter().any(|file| file.rows > 0))?;
-        schema_of(&self.planned_header()?).ok()?.fields().iter().find_map(|field| {
+        let latest = manifest.runs.iter().rfind(|run| run.has_rows())?;
+        schema_of(&empty_results(&self.typed_program()?).ok()?).ok()?.fields().iter().find_map(|field| {
             let (name, new, root) = (field.name(), field.data_type(), &self.dir.root);
             let (_, old) = latest.types.iter().find(|(own, _)| same_name(own, name))?;
             differ_in_precision(&old.parse().ok()?, new).then(|| {
