@@ -671,3 +671,15 @@ fn results_for_dictionary_entries_are_computed_once() {
     };
     assert!(Arc::ptr_eq(&dictionary(), &dictionary()));
 }
+
+#[test]
+fn long_formulas_with_decimals_or_strings_are_interpreted() {
+    let list = Vec::from_iter((-100..100).map(|int| int.to_string())).join(", ");
+    for text in [format!("price in ({list})"), format!(r#"if(j in ({list}), str::from(i + 1), str::from(j - 1))"#)] {
+        let case = Case::new(&text, &[], &[TierChoice::Interpreter]);
+        assert_eq!(case.plans[0].1.facts().because, None);
+        for small in [false, true] {
+            case.check(&block(1100, small), None, OnError::Null);
+        }
+    }
+}

@@ -38,6 +38,8 @@ pub(super) struct WideProgram {
     /// Distinguishes the programs of a plan, which share their registers.
     id: u64,
     instructions: Vec<Instruction>,
+    /// For each instruction, the index of its value in [`WideRegisters`].
+    slots: Vec<usize>,
     decimals: Vec<Decimal>,
     texts: Vec<String>,
     has_texts: bool,
@@ -45,7 +47,7 @@ pub(super) struct WideProgram {
     loops: LoopProgram,
 }
 
-/// One register for each instruction. The registers grow as needed and never shrink.
+/// The values of a program's instructions. The registers grow as needed and never shrink.
 #[derive(Debug, Default)]
 pub(super) struct WideRegisters {
     bits: Vec<Vec<u64>>,
@@ -100,19 +102,14 @@ impl Interpreted {
         let program = WideProgram {
             id: NEXT_PROGRAM_ID.fetch_add(1, Ordering::Relaxed),
             instructions: instructions.to_vec(),
+            slots: allocate_slots(formula)?,
             decimals: formula.decimals().to_vec(),
             texts: formula.texts().to_vec(),
             has_texts: formula.has_texts(),
             results: formula.results().to_vec(),
             loops: LoopProgram::new(formula)?,
         };
-        let needs_register = |instruction: &&Instruction| {
-            !matches!(
-                instruction.operation,
-                Operation::Input(_) | Operation::Constant(_) | Operation::Binary(BinaryOperation::Argument, ..)
-            )
-        };
-        (instructions.iter().filter(needs_register).count() <= REGISTERS_MAX).then_some(Self::Wide(program))
+        Some(Self::Wide(program))
     }
 
     /// Computes as many rows as `out` holds. See [`RegisterProgram::run`].
@@ -129,6 +126,41 @@ impl Interpreted {
             (Self::Wide(program), out) => program.run(&mut registers.wide, inputs, out, checks),
         }
     }
+}
+
+/// Assigns a register to each instruction. Returns `None` if too many are needed at once.
+fn allocate_slots(formula: &TypedFormula) -> Option<Vec<usize>> {
+    let instructions = formula.instructions();
+    let mut last_use = Vec::from_iter(0..instructions.len());
+    formula.results().iter().for_each(|result| last_use[*result as usize] = usize::MAX);
+    for (index, Instruction { operation, .. }) in instructions.iter().enumerate().rev() {
+        // An argument is read by the call that takes its list.
+        let is_argument = matches!(operation, Operation::Binary(BinaryOperation::Argument, ..));
+        let read_at = if is_argument { last_use[index] } else { index };
+        let (operands, count) = operation.operands();
+        for operand in &operands[..count] {
+            last_use[*operand as usize] = last_use[*operand as usize].max(read_at);
+        }
+    }
+    // The type of each register, and the last instruction that reads its current value.
+    let mut registers: Vec<(RegisterType, usize)> = Vec::new();
+    let allocate = |(index, &Instruction { operation, ty }): (usize, &Instruction)| {
+        // A call may leave skipped rows unwritten, and strings are charged by register, so neither shares one.
+        let is_shared = match operation {
+            Operation::Input(_) | Operation::Constant(_) | Operation::Binary(BinaryOperation::Argument, ..) => {
+                return Some(0);
+            }
+            Operation::Binary(BinaryOperation::Call(_), ..) => false,
+            _ => ty != RegisterType::Text,
+        };
+        if is_shared && let Some(free) = registers.iter().position(|(own, until)| *own == ty && *until < index) {
+            registers[free].1 = last_use[index];
+            return Some(free);
+        }
+        registers.push((ty, if is_shared { last_use[index] } else { usize::MAX }));
+        (registers.len() <= REGISTERS_MAX).then_some(registers.len() - 1)
+    };
+    instructions.iter().enumerate().map(allocate).collect()
 }
 
 impl WideProgram {
@@ -187,7 +219,7 @@ impl WideProgram {
                             **out = self.texts(self.results[0], registers, inputs).to_column(len);
                             registers.text_bytes += out.memory_bytes();
                         }
-                        _ => std::mem::swap(*out, &mut registers.texts[self.results[0] as usize]),
+                        _ => std::mem::swap(*out, &mut registers.texts[self.slots[self.results[0] as usize]]),
                     }
                 }
                 _ => {}
@@ -206,7 +238,7 @@ impl WideProgram {
         match self.instructions[register as usize].operation {
             Operation::Input(input) => Lanes::Each(&inputs.bits[input as usize][rows.clone()]),
             Operation::Constant(bits) => Lanes::All(bits),
-            _ => Lanes::Each(&registers.bits[register as usize][..rows.len()]),
+            _ => Lanes::Each(&registers.bits[self.slots[register as usize]][..rows.len()]),
         }
     }
 
@@ -220,7 +252,7 @@ impl WideProgram {
         match self.instructions[register as usize].operation {
             Operation::Input(input) => DecimalLanes::Each(&inputs.decimals[input as usize][rows.clone()]),
             Operation::Constant(index) => DecimalLanes::All(self.decimals[index as usize]),
-            _ => DecimalLanes::Each(&registers.decimals[register as usize][..rows.len()]),
+            _ => DecimalLanes::Each(&registers.decimals[self.slots[register as usize]][..rows.len()]),
         }
     }
 
@@ -233,7 +265,7 @@ impl WideProgram {
         match self.instructions[register as usize].operation {
             Operation::Input(input) => inputs.texts[input as usize],
             Operation::Constant(index) => TextLanes::All(&self.texts[index as usize]),
-            _ => TextLanes::Each(&registers.texts[register as usize]),
+            _ => TextLanes::Each(&registers.texts[self.slots[register as usize]]),
         }
     }
 
@@ -322,15 +354,15 @@ impl WideProgram {
         // Move the target register out, so that the operands can be borrowed while the target is written.
         match ty {
             RegisterType::Text => {
-                let mut to = std::mem::take(&mut registers.texts[index]);
+                let mut to = std::mem::take(&mut registers.texts[self.slots[index]]);
                 let failed = self.with_texts(index, registers, inputs, rows, &checks, Target::Text(&mut to));
                 registers.text_bytes += to.memory_bytes();
                 registers.is_incomplete |= !failed.is_empty() && matches!(operation, Operation::Select(..));
-                registers.texts[index] = to;
+                registers.texts[self.slots[index]] = to;
                 mark(&failed, checks)
             }
             RegisterType::Decimal => {
-                let mut to = std::mem::take(&mut registers.decimals[index]);
+                let mut to = std::mem::take(&mut registers.decimals[self.slots[index]]);
                 to.resize(rows.len(), Decimal::ZERO);
                 let failed = if has_texts {
                     let target = Target::Decimal(&mut to);
@@ -338,11 +370,11 @@ impl WideProgram {
                 } else {
                     self.to_decimals(operation, registers, inputs, rows, &mut to, checks)
                 };
-                registers.decimals[index] = to;
+                registers.decimals[self.slots[index]] = to;
                 failed
             }
             _ => {
-                let mut to = std::mem::take(&mut registers.bits[index]);
+                let mut to = std::mem::take(&mut registers.bits[self.slots[index]]);
                 to.resize(rows.len(), 0);
                 let failed = if has_texts {
                     let target = Target::Bits(ty, &mut to);
@@ -361,7 +393,7 @@ impl WideProgram {
                 } else {
                     self.to_bits(operation, registers, inputs, rows, &mut to, checks)
                 };
-                registers.bits[index] = to;
+                registers.bits[self.slots[index]] = to;
                 failed
             }
         }
