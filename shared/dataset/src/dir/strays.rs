@@ -22,8 +22,7 @@ impl StrayFile<'_> {
         let (cause, hint) = match self {
             Self::Moved(_) => (
                 "it was moved or copied from another partition",
-                "move it back, or remove the copy; to change a partition's value, rewrite the dataset with --set and \
-                 --overwrite",
+                "move it back, or remove the copy; then --set and --overwrite can change a partition's value",
             ),
             Self::Replaced => (
                 "its rows were overwritten or aborted",

@@ -169,7 +169,7 @@ impl DatasetWriter {
             let stray = strays.classify(&file.path);
             let is_known = match stray {
                 None => is_final_path(&file.path),
-                Some(StrayFile::Moved(_)) => self.mode == CommitMode::Overwrite,
+                Some(StrayFile::Moved(_)) => self.mode == CommitMode::Overwrite && self.read.is_none(),
                 Some(StrayFile::Replaced) => is_publishing || replaces(&file.path),
                 Some(StrayFile::Unknown) => file.run() == Some(&self.run.id),
             };
@@ -190,11 +190,15 @@ impl DatasetWriter {
                     hint: "move or remove it, or write to another directory",
                 },
                 (None, Some(stray)) => {
-                    // Replacing only one of a moved file's two partitions would lose or duplicate its rows.
-                    let is_split =
-                        matches!(stray, StrayFile::Moved(listed) if replaces(listed) != replaces(&file.path));
+                    // A moved file's rows would be lost or duplicated if only one of its two partitions were replaced,
+                    // and lost by a rewrite, which has not read it.
+                    let is_unsafe = match stray {
+                        StrayFile::Moved(listed) if replaces(listed) => self.read.is_some() || !replaces(&file.path),
+                        StrayFile::Moved(_) => replaces(&file.path),
+                        _ => false,
+                    };
                     let (message, hint) = stray.describe(&whole);
-                    Overlap { severity: if is_split { Severity::Error } else { Severity::Warning }, message, hint }
+                    Overlap { severity: if is_unsafe { Severity::Error } else { Severity::Warning }, message, hint }
                 }
                 (None, None) => Overlap {
                     severity,
