@@ -6,7 +6,7 @@
 use super::layout::encoding_of;
 use super::legacy::{is_unordered, omits_dictionary_headers, without_bounds};
 use super::statistics::StoredStatistics;
-use super::thrift::{BINARY, I16, I32, I64, Input, LIST, STRUCT, schema_prefix};
+use super::thrift::{BINARY, I16, I32, I64, LIST, STRUCT, ThriftInput, schema_prefix};
 use parquet::basic::{Compression, CompressionCodec, EncodingMask, Type};
 use parquet::file::metadata::{ColumnChunkMetaData, FileMetaData, ParquetMetaData, RowGroupMetaData};
 use parquet::file::statistics::Statistics;
@@ -55,14 +55,14 @@ impl ChunkFacts {
     /// Returns the bounds and the null count of a chunk of the column `leaf`, which was [scanned](RowGroups::scan) from
     /// `footer`. Bounds in an unknown sort order are left out.
     pub fn statistics(&self, footer: &[u8], file: &FileMetaData, leaf: usize) -> Option<Statistics> {
-        let mut fields = Input::new(&footer[footer.len() - self.deferred.statistics as usize..]);
+        let mut fields = ThriftInput::new(&footer[footer.len() - self.deferred.statistics as usize..]);
         let all = fields.structure(|fields| StoredStatistics::read(fields, self.physical_type))?.decode();
         Some(if is_unordered(file, leaf) { without_bounds(&all) } else { all })
     }
 
     /// Like [`Self::statistics`], but returns the offset and the length of the column index and of the offset index.
     pub fn page_indexes(&self, footer: &[u8], file: &FileMetaData, leaf: usize) -> Option<[(i64, i32); 2]> {
-        let mut fields = Input::after_field(3, &footer[footer.len() - self.deferred.page_indexes as usize..]);
+        let mut fields = ThriftInput::after_field(3, &footer[footer.len() - self.deferred.page_indexes as usize..]);
         let offsets = (fields.integer_field(4, I64)?, fields.integer_field(5, I32)? as i32);
         let values = (fields.integer_field(6, I64)?, fields.integer_field(7, I32)? as i32);
         (!is_unordered(file, leaf)).then_some([values, offsets])
@@ -111,7 +111,7 @@ impl RowGroups {
             Some(known) if footer.starts_with(known) => &footer[..known.len()],
             _ => schema_prefix(footer)?,
         };
-        let mut fields = Input::after_field(2, &footer[head.len()..]);
+        let mut fields = ThriftInput::after_field(2, &footer[head.len()..]);
         let mut all = Self { rows: fields.integer_field(3, I64)?, groups: Vec::new() };
         fields.list_field(4, STRUCT, |fields| {
             let columns = all.groups.last().map_or(COLUMNS_GUESS, |(_, chunks)| chunks.len());
@@ -128,7 +128,7 @@ impl RowGroups {
     }
 }
 
-fn group(fields: &mut Input<'_>, columns: usize) -> Option<(i64, Vec<ChunkFacts>)> {
+fn group(fields: &mut ThriftInput<'_>, columns: usize) -> Option<(i64, Vec<ChunkFacts>)> {
     let mut chunks = Vec::with_capacity(columns);
     fields.list_field(1, STRUCT, |fields| fields.structure(chunk).map(|chunk| chunks.push(chunk)))?;
     fields.integer_field(2, I64)?;
@@ -141,7 +141,7 @@ fn group(fields: &mut Input<'_>, columns: usize) -> Option<(i64, Vec<ChunkFacts>
     Some((rows, chunks))
 }
 
-fn chunk(fields: &mut Input<'_>) -> Option<ChunkFacts> {
+fn chunk(fields: &mut ThriftInput<'_>) -> Option<ChunkFacts> {
     fields.integer_field(2, I64)?;
     let mut chunk = fields.field(3, STRUCT, |fields| fields.structure(column_metadata))?;
     chunk.deferred.page_indexes = fields.rest.len().try_into().ok()?;
@@ -149,7 +149,7 @@ fn chunk(fields: &mut Input<'_>) -> Option<ChunkFacts> {
     Some(chunk)
 }
 
-fn column_metadata(fields: &mut Input<'_>) -> Option<ChunkFacts> {
+fn column_metadata(fields: &mut ThriftInput<'_>) -> Option<ChunkFacts> {
     let ty = fields.integer_field(1, I32)?;
     let physical_type = *Type::VARIANTS.iter().find(|known| **known as i64 == ty)?;
     let mut encodings = EncodingMask::default();

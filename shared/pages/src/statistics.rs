@@ -1,6 +1,6 @@
 //! Reads the statistics of one column chunk from the bytes of a footer.
 
-use super::thrift::{BINARY, I64, Input};
+use super::thrift::{BINARY, I64, ThriftInput};
 use parquet::basic::Type;
 use parquet::file::statistics::{Statistics, ValueStatistics};
 
@@ -18,7 +18,7 @@ impl<'a> StoredStatistics<'a> {
     /// Reads and validates the fields of the statistics of a column of type `ty`.
     // Inlined because the scan of a footer discards the values.
     #[inline(always)]
-    pub(super) fn read(fields: &mut Input<'a>, ty: Type) -> Option<Self> {
+    pub(super) fn read(fields: &mut ThriftInput<'a>, ty: Type) -> Option<Self> {
         let width = match ty {
             Type::BOOLEAN => Some(1),
             Type::INT32 | Type::FLOAT => Some(4),
@@ -27,7 +27,7 @@ impl<'a> StoredStatistics<'a> {
             Type::BYTE_ARRAY | Type::FIXED_LEN_BYTE_ARRAY => None,
         };
         let bound =
-            |fields: &mut Input<'a>| fields.binary().ok().filter(|own| width.is_none_or(|len| len == own.len()));
+            |fields: &mut ThriftInput<'a>| fields.binary().ok().filter(|own| width.is_none_or(|len| len == own.len()));
         let deprecated_max = fields.field(1, BINARY, bound);
         let deprecated_min = fields.field(2, BINARY, bound);
         let nulls = fields.integer_field(3, I64).map(u64::try_from).transpose().ok()?;

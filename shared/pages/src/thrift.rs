@@ -63,7 +63,7 @@ impl PageHeader {
 
     /// Reads a page's header from the start of `bytes`.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, ThriftError> {
-        let mut input = Input::new(bytes);
+        let mut input = ThriftInput::new(bytes);
         let mut page = Self { kind: -1, ..Self::default() };
         let (mut uncompressed, mut compressed) = (None, None);
         // The integers and the boolean of the type-specific headers, which are fields 5 to 8 in the order of the types.
@@ -113,12 +113,12 @@ impl PageHeader {
 /// Checks that a Thrift structure ends within `bytes`. This also ensures that no list in it declares more elements than
 /// there are bytes.
 pub fn check_structure(bytes: &[u8]) -> Result<(), ThriftError> {
-    Input::new(bytes).skip(12, 0)
+    ThriftInput::new(bytes).skip(12, 0)
 }
 
 /// Checks that a footer lies within `bytes`, and that its schema does not nest too deeply.
 pub fn check_footer(bytes: &[u8]) -> Result<(), ThriftError> {
-    let mut input = Input::new(bytes);
+    let mut input = ThriftInput::new(bytes);
     let mut children = Vec::new();
     input.fields(0, |input, id, ty| match (id, ty) {
         (2, 9) => {
@@ -143,7 +143,7 @@ pub fn check_footer(bytes: &[u8]) -> Result<(), ThriftError> {
 
 /// Returns the start of a footer, up to the end of its schema.
 pub(super) fn schema_prefix(footer: &[u8]) -> Option<&[u8]> {
-    let mut input = Input::new(footer);
+    let mut input = ThriftInput::new(footer);
     // Field 1 is the format's version, an int, and field 2 is the schema, a list.
     for head in [0x15, 0x19] {
         input.byte().ok().filter(|own| *own == head)?;
@@ -156,7 +156,7 @@ pub(super) fn schema_prefix(footer: &[u8]) -> Option<&[u8]> {
 /// The Parquet format has since assigned field 15 to the Bloom filter's length. Returns `None` if the footer has no
 /// list in that field.
 pub(super) fn without_foreign_fields(footer: &[u8]) -> Option<Vec<u8>> {
-    let (mut input, mut kept, mut copied) = (Input::new(footer), Vec::new(), 0);
+    let (mut input, mut kept, mut copied) = (ThriftInput::new(footer), Vec::new(), 0);
     // Descend through the row groups and their columns to each column's metadata.
     let walked = input.descend(&[4, 1, 3], &mut |input, id, ty| {
         let head = footer.len() - input.rest.len() - 1;
@@ -199,15 +199,15 @@ fn check_tree(children: &[i64]) -> Result<(), ThriftError> {
 
 /// A reader of Thrift's compact protocol. [`Self::fields`] visits the fields of any structure. Asking for each expected
 /// [`Self::field`] in turn is faster, but accepts only known fields in ascending order.
-pub(super) struct Input<'a> {
+pub(super) struct ThriftInput<'a> {
     pub(super) rest: &'a [u8],
     /// The id of the last field that [`Self::field`] has read from the current structure.
     id: u8,
 }
 
-type FieldReader<'f, 'a> = &'f mut dyn FnMut(&mut Input<'a>, i64, u8) -> Result<(), ThriftError>;
+type FieldReader<'f, 'a> = &'f mut dyn FnMut(&mut ThriftInput<'a>, i64, u8) -> Result<(), ThriftError>;
 
-impl<'a> Input<'a> {
+impl<'a> ThriftInput<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
         Self::after_field(0, bytes)
     }

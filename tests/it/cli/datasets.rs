@@ -314,7 +314,9 @@ fn dataset_holds_only_committed_rows() {
         says(write("--overwrite --partition-by nothing").fails(65), &["no column nothing"]);
         let left = format!("{format}/city=x/quipu-{:032}-0.{format}", 7);
         files.write(&left, "half a file");
-        assert_eq!(read().ok(), "city,s\na/b,1\n");
+        let warned = read();
+        assert_eq!((warned.code, warned.out.as_str()), (Some(0), "city,s\na/b,1\n"));
+        says(warned.err, &[&left, "is not in the manifest"]);
         assert_eq!(files.run(&format!("dataset clean {format}")).ok(), "", "a recent file is kept");
         assert_eq!(files.run(&format!("dataset clean {format} --older-than 1ms")).ok().trim(), left);
         assert_eq!(read().ok(), "city,s\na/b,1\n");
