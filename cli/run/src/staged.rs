@@ -157,6 +157,7 @@ impl StagedOutput {
     /// changed since.
     pub(crate) fn note_read(&mut self, tables: &JobTables) {
         self.0.note_read(&Vec::from_iter(tables.versions().cloned()));
+        tables.table.iter().for_each(|input| self.0.note_empty_columns(input));
     }
 
     /// Returns whether this output is a directory. A directory takes the results as the service renders them, without

@@ -4,6 +4,7 @@ mod clock_times;
 mod evidence;
 mod later_rows;
 mod reading;
+mod recorded;
 mod rules;
 mod together;
 

@@ -4,7 +4,6 @@ use super::layout::{absolute, dataset_dirs};
 use super::{DatasetDir, DatasetRun, Manifest, StrayFiles};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
-use quipu_calc::table::TableWarning;
 use quipu_calc::table::dataset::{WrittenColumn, written_delimiter};
 use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
@@ -57,6 +56,8 @@ impl DatasetVersion {
 pub(crate) struct WrittenTypes {
     /// Each run, without its files, and the delimiter of its dataset.
     by_run: BTreeMap<String, (DatasetRun, Option<u8>)>,
+    /// The recorded spellings of each dataset, by trimmed lowercase name.
+    spellings: Vec<BTreeMap<String, Spelling>>,
 }
 
 impl WrittenTypes {
@@ -76,31 +77,30 @@ impl WrittenTypes {
         Some(recorded.unwrap_or_else(|| written_delimiter(head, is_whole, &run.columns, None)))
     }
 
-    /// Returns the recorded spellings by trimmed lowercase name, and a warning for each column that has no common
-    /// spelling, which happens only with several datasets. `is_partition` selects the columns to leave out.
-    pub(crate) fn spellings(
-        &self,
-        is_partition: impl Fn(&str) -> bool,
-    ) -> (BTreeMap<String, Spelling>, Vec<TableWarning>) {
-        let mut by_name = BTreeMap::<_, (&String, Vec<WrittenColumn>)>::new();
-        for (run, _) in self.by_run.values() {
-            for name in run.spellings.keys().filter(|name| !is_partition(name)) {
-                let (_, all) = by_name.entry(name.trim().to_lowercase()).or_insert((name, Vec::new()));
-                all.extend(run.column(name).filter(|column| !all.contains(column)));
-            }
+    /// Returns whether the run of the file at `path` recorded a spelling for `column`.
+    pub(crate) fn has_spelling(&self, path: &str, column: &str) -> bool {
+        run_of(path).and_then(|id| self.by_run.get(id)).is_some_and(|(run, _)| run.spellings.contains_key(column))
+    }
+
+    /// Returns the trimmed lowercase names of the columns that some run wrote as dates or timestamps.
+    pub(crate) fn date_columns(&self) -> HashSet<String> {
+        let columns = self.by_run.values().flat_map(|(run, _)| &run.columns);
+        let dates = columns.filter(|(_, ty)| matches!(ty.as_str(), "date" | "timestamp"));
+        dates.map(|(name, _)| name.trim().to_lowercase()).collect()
+    }
+
+    /// Returns the spellings that are recorded for all files at `paths`, by trimmed lowercase name, and whether the
+    /// files are of one dataset.
+    pub(crate) fn spellings<'p>(&self, mut paths: impl Iterator<Item = &'p str>) -> (BTreeMap<String, Spelling>, bool) {
+        if !paths.all(|path| run_of(path).is_some_and(|id| self.by_run.contains_key(id))) {
+            return (BTreeMap::new(), false);
         }
-        let (mut spellings, mut warnings) = (BTreeMap::new(), Vec::new());
-        for (key, (name, all)) in by_name {
-            if let Some(common) = all.iter().find(|common| all.iter().all(|own| own.is_read_by(common.spelling))) {
-                spellings.insert(key, common.spelling);
-            } else {
-                let text = format!(
-                    "column {name:?} was written in several formats, but is read in one; read each dataset separately"
-                );
-                warnings.push(TableWarning { column: Some(name.clone()), text });
-            }
-        }
-        (spellings, warnings)
+        let mut common = self.spellings.first().cloned().unwrap_or_default();
+        common.retain(|name, first| {
+            let is_alike = |own: &Spelling| (own.numbers, own.dates) == (first.numbers, first.dates);
+            self.spellings.iter().all(|dataset| dataset.get(name).is_some_and(is_alike))
+        });
+        (common, self.spellings.len() == 1)
     }
 }
 
@@ -204,6 +204,6 @@ impl CommittedFiles {
                 by_run.insert(run.id.clone(), (recorded, manifest.delimiter));
             }
         }
-        WrittenTypes { by_run }
+        WrittenTypes { by_run, spellings: self.used().map(|(_, known)| known.manifest.spellings()).collect() }
     }
 }

@@ -132,6 +132,13 @@ impl Manifest {
         self.replaced.extend(self.runs.extract_if(.., loses_all).map(|run| run.id));
     }
 
+    /// Returns the spellings of the columns in the files, by trimmed lowercase name. Commits keep them equal in all runs.
+    pub(crate) fn spellings(&self) -> BTreeMap<String, Spelling> {
+        let all = self.runs.iter().filter(|run| run.has_rows()).flat_map(|run| &run.spellings);
+        let in_files = all.filter(|(name, _)| !self.partition_by.iter().any(|key| key.trim() == name.trim()));
+        in_files.map(|(name, spelling)| (name.trim().to_lowercase(), *spelling)).collect()
+    }
+
     /// Records each of `runs` as aborted, unless it has already ended.
     pub(crate) fn abort(&mut self, runs: &[String]) {
         let ended = self.ended_runs();

@@ -5,8 +5,8 @@ use super::DatasetRun;
 use super::layout::partition_key;
 use quipu_calc::table::dataset::WrittenColumn;
 use quipu_spec::dataset::{DatasetFile, directory_of};
-use quipu_spec::job::Spelling;
-use std::collections::HashSet;
+use quipu_spec::job::{ColumnType, Spelling};
+use std::collections::{BTreeSet, HashSet};
 
 #[derive(PartialEq, Eq, Hash)]
 enum PartitionValue {
@@ -21,7 +21,7 @@ enum PartitionValue {
 fn typed_key(text: &str, own: Option<WrittenColumn>, other: Option<WrittenColumn>) -> Option<String> {
     let column = own.or(other.map(|other| WrittenColumn::new(other.ty, Spelling::default())))?;
     let other = other.unwrap_or(column);
-    // Groups have no recorded types, and only their strings can differ from the spelling of a computed value.
+    // Earlier releases recorded no types for groups, in which only strings are not spelled like computed values.
     if !column.is_comparable(other) || (own.is_none() && column.plain_text(text)? != text) {
         return None;
     }
@@ -30,6 +30,55 @@ fn typed_key(text: &str, own: Option<WrittenColumn>, other: Option<WrittenColumn
 }
 
 impl DatasetRun {
+    /// Returns the texts of the non-null values of the partition column `name`, whose directories are at depth `level`.
+    pub(crate) fn partition_texts(&self, level: usize, name: &str) -> BTreeSet<String> {
+        let text = |file: &DatasetFile| {
+            let (bytes, is_null) = partition_key(directory_of(&file.path)).into_iter().nth(level)?;
+            if is_null { None } else { Some(str::from_utf8(&bytes).ok()?.get(name.len() + 1..)?.to_owned()) }
+        };
+        self.files.iter().filter_map(text).collect()
+    }
+
+    /// Records string partitions, in this run and in `earlier`, as dates if they fit the date order of all other runs.
+    /// A run has such strings if none of its own dates shows whether the day or the month comes first.
+    pub(crate) fn share_date_order(&mut self, partition_by: &[String], earlier: &mut [Self]) {
+        for (level, name) in partition_by.iter().enumerate() {
+            let runs = earlier.iter().chain(Some(&*self)).filter(|run| run.has_rows());
+            let mut ordered = runs.filter_map(|run| run.column(name)).filter(|column| column.date_order().is_some());
+            let common = ordered.next().filter(|first| ordered.all(|other| other.date_order() == first.date_order()));
+            let Some(dates) = common else { continue };
+            for run in earlier.iter_mut().chain([&mut *self]) {
+                if run.column(name).is_some_and(|column| column.ty == ColumnType::String)
+                    && let texts = run.partition_texts(level, name)
+                    && !texts.is_empty()
+                    && texts.iter().all(|text| dates.key(text).is_some())
+                {
+                    run.columns.insert(name.clone(), dates.ty.name().into());
+                    run.spellings.insert(name.clone(), dates.spelling);
+                }
+            }
+        }
+    }
+
+    /// Returns the types of the partition column `name` in `old` and in this run, if their difference leaves in doubt
+    /// which partitions are equal, as for the int `3` and the string `03`.
+    pub(crate) fn incomparable_types(&self, old: &Self, level: usize, name: &str) -> Option<[ColumnType; 2]> {
+        let (own, theirs) = (self.column(name)?, old.column(name)?);
+        if own.ty == theirs.ty || own.is_comparable(theirs) {
+            return None;
+        }
+        let (own_texts, their_texts) = (self.partition_texts(level, name), old.partition_texts(level, name));
+        let may_equal = |column: WrittenColumn, typed: &BTreeSet<String>, others: &BTreeSet<String>| {
+            let keys: HashSet<_> = typed.iter().filter_map(|text| typed_key(text, Some(column), None)).collect();
+            others.difference(typed).any(|text| column.possible_keys(text).any(|key| keys.contains(&key)))
+        };
+        let lacks_order = matches!(theirs.ty, ColumnType::Date | ColumnType::Timestamp)
+            && their_texts.iter().any(|text| theirs.key(text).is_some())
+            && own_texts.iter().any(|text| theirs.key(text).is_none() && theirs.possible_keys(text).next().is_some());
+        (lacks_order || may_equal(own, &own_texts, &their_texts) || may_equal(theirs, &their_texts, &own_texts))
+            .then_some([theirs.ty, own.ty])
+    }
+
     /// Returns the paths of the files of `runs` that are in the same partition as a selected file of this run.
     pub(crate) fn files_beside<'r>(
         &self,

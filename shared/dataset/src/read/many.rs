@@ -9,13 +9,13 @@ use crate::dir::{DatasetVersion, WrittenTypes};
 use crate::error::DatasetError;
 use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
 use quipu_calc::table::dataset::{
-    OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, common_text_type, declare_type, given_type, in_parallel,
-    respell_keys, respelled_keys, unite,
+    OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, WrittenColumn, common_text_type, declare_type, given_type,
+    in_parallel, respell_keys, respelled_keys, unite,
 };
 use quipu_calc::table::{INFER_ROWS_MAX, Inferred, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
-use quipu_spec::dataset::{PartLocation, directory_of};
-use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat};
-use std::collections::{BTreeSet, HashMap};
+use quipu_spec::dataset::{PartLocation, directory_of, run_of};
+use quipu_spec::job::{ColumnType, DateOrder, Scalar, Spelling, TableColumn, TableFormat};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl PartReader<'_> {
         let FoundTable { files, is_one, versions, types: written, warnings } =
             find(paths, &self.storage, self.options.limits.table_files_max)?;
         let (columns, files) = self.path_columns(files, !(is_one || self.options.no_partitions), &written);
-        let (spellings, doubts) = written.spellings(|name| columns.iter().any(|own| same_name(&own.0.name, name)));
+        let (spellings, is_one_dataset) = written.spellings(files.iter().map(|(file, _)| file.name.as_str()));
         self.use_manifests(written, &spellings);
         // The types of a single named file are inferred.
         let written = if is_one { &WrittenTypes::default() } else { &self.written };
@@ -54,29 +54,30 @@ impl PartReader<'_> {
             let inferred = self.infer(&ready, INFER_ROWS_MAX).map_err(failure)?;
             let mut parts = [(ready, Arc::new(inferred))];
             self.fill_empty_columns(&mut parts)?;
-            let [(ready, mut inferred)] = parts;
-            restore_types(&file.name, &mut inferred, written);
+            restore_types(&mut parts, written);
+            let [(ready, inferred)] = parts;
             let mut inferred = Arc::unwrap_or_clone(inferred);
             inferred.apply_types(&self.options.types_text()).map_err(failure)?;
             (vec![ready], inferred)
         } else {
-            self.united(paths, &files, &columns, written)?
+            self.united(paths, &files, &columns, written, !is_one_dataset && !versions.is_empty())?
         };
         let guesses: Vec<_> = parts.iter().map(|ready| (ready.part.name.as_str(), &ready.guesses)).collect();
         let warnings = warnings.into_iter().chain(title_warning(&guesses));
         inferred.warnings.splice(..0, warnings.map(|text| TableWarning { column: None, text }));
-        inferred.warnings.extend(doubts);
         self.remark_on_times(&parts, &mut inferred)?;
         self.warn_of_merged_keys(&parts, &mut inferred)?;
         Ok((parts, inferred, versions))
     }
 
+    /// Unites several files. `is_mixed` is whether a dataset is read together with other files.
     fn united(
         &self,
         paths: &[PathBuf],
         files: &[Valued],
         columns: &[PathColumn],
         written: &WrittenTypes,
+        is_mixed: bool,
     ) -> Result<(Vec<ReadyPart>, Inferred), DatasetError> {
         let listed = files.len();
         let open = |files: &[Valued]| {
@@ -92,9 +93,7 @@ impl PartReader<'_> {
             (count, parts) = (listed, open(files)?);
         }
         self.fill_empty_columns(&mut parts)?;
-        for (ready, inferred) in &mut parts {
-            restore_types(&ready.part.name, inferred, written);
-        }
+        restore_types(&mut parts, written);
         let skipped = drop_other_texts(&mut parts, paths);
         let named: Vec<_> = parts.iter().map(|(ready, inferred)| (ready.part.name.as_str(), &**inferred)).collect();
         self.check_file_column(&named, columns)?;
@@ -105,6 +104,9 @@ impl PartReader<'_> {
         let is_read = |column: &TableColumn| parses_all || self.is_named(column);
         let options = UnionOptions { types: &types, is_read: &is_read, replaced_nulls: &usage.replaced_nulls };
         let mut united = unite(&named, columns, options)?;
+        if is_mixed && !united.schema.format.is_columnar() {
+            keep_misread_as_text(&mut united, &named, written)?;
+        }
         united.warnings.extend(skipped.into_iter().chain(check_related(&named)?));
         if columns.len() > usize::from(self.options.file_column.is_some()) {
             united.warnings.extend(named.iter().find_map(|(name, own)| shadowed_column(name, own)));
@@ -244,9 +246,13 @@ impl PartReader<'_> {
             || valued.iter().all(|(file, _)| dataset_dirs(&file.name).is_empty());
         let types = self.options.types_text();
         for (index, key) in keys.iter().enumerate() {
-            if given_type(&types, key) != Some(ColumnType::String) {
-                respell_partition(&mut valued, index, key, written);
-            }
+            respell_partition(
+                &mut valued,
+                (index, key),
+                written,
+                given_type(&types, key),
+                self.options.dialect.date_order,
+            );
         }
         let column = |(index, key): (usize, &String)| {
             let values = valued.iter().filter_map(|(_, values)| values[index].as_deref()).collect();
@@ -335,14 +341,31 @@ impl PartReader<'_> {
 }
 
 /// Converts the values of the partition column `key` from their recorded spellings to the plain one, if all are valid.
-fn respell_partition(files: &mut [Valued], index: usize, key: &str, written: &WrittenTypes) {
-    let mut columns = files.iter().filter_map(|(file, _)| written.column(&file.name, key));
-    let Some(spelled) = columns.find(|column| !column.spelling.is_plain()) else { return };
+/// `given` and `order` are the user's type and date order, which apply to dates that were written as strings.
+fn respell_partition(
+    files: &mut [Valued],
+    (index, key): (usize, &str),
+    written: &WrittenTypes,
+    given: Option<ColumnType>,
+    order: Option<DateOrder>,
+) {
+    let columns = || files.iter().filter_map(|(file, _)| written.column(&file.name, key));
+    let ordered = order.and_then(|order| {
+        let mut types = given.into_iter().chain(columns().map(|column| column.ty));
+        let ty = types.find(|ty| matches!(ty, ColumnType::Date | ColumnType::Timestamp))?;
+        Some(WrittenColumn::new(ty, Spelling { dates: Some(order), short_years: true, ..Spelling::default() }))
+    });
+    let spelled = ordered.or_else(|| columns().find(|column| !column.spelling.is_plain()));
+    let Some(spelled) = spelled.filter(|_| given != Some(ColumnType::String)) else { return };
     let plain = |(file, values): &Valued| {
         let Some(text) = &values[index] else { return Some(None) };
-        let own = written.column(&file.name, key).filter(|own| own.is_comparable(spelled))?;
-        // Earlier releases recorded no spellings.
-        own.plain_text(text).or_else(|| spelled.plain_text(text)).map(Some)
+        let plain = match written.column(&file.name, key) {
+            // Earlier releases recorded no spellings.
+            Some(own) if own.is_comparable(spelled) => own.plain_text(text).or_else(|| spelled.plain_text(text)),
+            Some(_) => ordered?.plain_text(text),
+            None => WrittenColumn::new(spelled.ty, Spelling::default()).plain_text(text).filter(|plain| plain == text),
+        };
+        plain.map(Some)
     };
     let Some(texts) = files.iter().map(plain).collect::<Option<Vec<_>>>() else { return };
     for ((_, values), text) in files.iter_mut().zip(texts) {
@@ -355,20 +378,61 @@ fn is_below(file: &FoundFile, key: &str) -> bool {
     file.is_below(key) || file.partitions().iter().any(|(own, _)| same_name(own, key))
 }
 
-/// For a text file of a dataset, restores the column types that the manifest records and inference cannot recover:
-/// decimals, and strings that look like other types.
-fn restore_types(name: &str, part: &mut Arc<Inferred>, written: &WrittenTypes) {
-    if part.schema.format.is_columnar() {
-        return;
-    }
-    for index in 0..part.schema.columns.len() {
-        if let Some(ty @ (ColumnType::String | ColumnType::Decimal(_))) =
-            written.get(name, &part.schema.columns[index].name)
-            && !part.empty.contains(&index)
-        {
-            declare_type(Arc::make_mut(part), index, ty);
+/// For the text files of datasets, restores the column types that their manifests record.
+fn restore_types(parts: &mut [InferredPart], written: &WrittenTypes) {
+    let dates = written.date_columns();
+    for (ready, part) in parts.iter_mut().filter(|(_, part)| !part.schema.format.is_columnar()) {
+        for index in 0..part.schema.columns.len() {
+            let name = &part.schema.columns[index].name;
+            if let Some(ty) = written.get(&ready.part.name, name)
+                && !part.empty.contains(&index)
+            {
+                let has_dates = dates.contains(&name.trim().to_lowercase());
+                Arc::make_mut(part).restore_type(index, ty, has_dates);
+            }
         }
     }
+}
+
+/// Makes a column of `table` a string if its detected spelling would change the values of a dataset among `parts`.
+///
+/// # Errors
+/// If the user has given that column a type.
+fn keep_misread_as_text(
+    table: &mut Inferred,
+    parts: &[(&str, &Inferred)],
+    written: &WrittenTypes,
+) -> Result<(), DatasetError> {
+    for (position, column) in table.schema.columns.clone().into_iter().enumerate() {
+        let own = Vec::from_iter(parts.iter().filter_map(|(path, part)| {
+            let (index, own) =
+                part.schema.columns.iter().enumerate().find(|(_, own)| same_name(&own.name, &column.name))?;
+            Some((*path, *part, index, own))
+        }));
+        let spelled_runs: HashSet<_> =
+            own.iter().filter(|(.., own)| own.spelling.numbers.is_some()).map(|(path, ..)| run_of(path)).collect();
+        let misread = own.iter().find(|(path, part, index, own)| {
+            written.column(path, &own.name).is_some_and(|recorded| {
+                // A run without spellings is plain, unless its files show that an earlier release wrote it.
+                let is_plain =
+                    recorded.has_fractions() && part.schema.delimiter == b',' && !spelled_runs.contains(&run_of(path));
+                (is_plain || written.has_spelling(path, &own.name))
+                    && part.is_misread(*index, recorded, WrittenColumn::new(column.ty, column.spelling))
+            })
+        });
+        let Some((path, ..)) = misread else { continue };
+        let message =
+            format!("column {:?} of {path} was written in another format than the table seems to have", column.name);
+        let hint = "read the dataset separately, or give the format of all files with --decimal or --date-order";
+        if column.is_declared {
+            return Err(DatasetError::InvalidData { message, hint: Some(hint) });
+        }
+        declare_type(table, position, ColumnType::String);
+        table
+            .warnings
+            .push(TableWarning { column: None, text: format!("{message}, so it is taken as string; {hint}") });
+    }
+    Ok(())
 }
 
 fn folded_names(part: &Inferred) -> BTreeSet<String> {

@@ -81,14 +81,24 @@ impl DatasetWriter {
         // Parquet `ENUM` column to a binary column of the same name.
         let has_bytes = |name: &str| latest.types.iter().any(|(own, ty)| same_name(own, name) && ty.contains("Binary"));
         let is_in_both = |name: &str| is_in(name, &new) && (is_in(name, old) || has_bytes(name));
-        if let Some(name) = old.keys().chain(new.keys()).find(|name| !is_in_both(name)) {
+        if self.has_file_column(old)
+            && self.has_file_column(&new)
+            && let Some(name) = old.keys().chain(new.keys()).find(|name| !is_in_both(name))
+        {
             return Some(format!(
                 "the column {name:?} is missing either from the new rows or from {root}; Quipu reads null there, but other \
                  readers may fail; give both the same columns"
             ));
         }
         let is_text = |columns: &BTreeMap<String, String>, name: &str| columns.get(name).map(|ty| ty == "string");
-        let name = self.splitter.partition_by.iter().find(|name| is_text(old, name) != is_text(&new, name))?;
+        let (_, name) = self.splitter.partition_by.iter().enumerate().find(|(level, name)| {
+            // The type of a column without values is only a guess.
+            let with_values = manifest.runs.iter().rfind(|run| !run.partition_texts(*level, name).is_empty());
+            !self.empty_columns.contains(name)
+                && with_values
+                    .and_then(|run| is_text(&run.columns, name))
+                    .is_some_and(|old| Some(old) != is_text(&new, name))
+        })?;
         Some(format!(
             "the partition column {name:?} is text either in the new rows or in {root}, so one value may get two \
              directories; --types gives both the same type"
@@ -115,8 +125,13 @@ impl DatasetWriter {
         if old.has_aborted(&self.run.id) {
             return Err(self.dir.aborted(&self.run.id));
         }
+        let (mut run, mut old) = (self.run.clone(), old.clone());
+        let is_alike = (old.format, &old.partition_by) == (format, &partition_by);
+        if is_alike && keeps_rows(self.mode) {
+            run.share_date_order(&partition_by, &mut old.runs);
+        }
         let replaced = match self.mode {
-            CommitMode::OverwritePartitions => self.run.files_beside(|file| file.rows > 0, &partition_by, &old.runs),
+            CommitMode::OverwritePartitions => run.files_beside(|file| file.rows > 0, &partition_by, &old.runs),
             _ => HashSet::new(),
         };
         let replaces = |path: &str| self.mode == CommitMode::Overwrite || replaced.contains(path);
@@ -127,7 +142,6 @@ impl DatasetWriter {
                 hint: Some("nothing was overwritten; run the command again, so that it reads the current rows"),
             });
         }
-        let is_alike = (old.format, &old.partition_by) == (format, &partition_by);
         let mut new = Manifest { format, partition_by, ..old.clone() };
         match self.mode {
             _ if !old.has_dataset() => {}
@@ -150,7 +164,9 @@ impl DatasetWriter {
             }
             CommitMode::Append | CommitMode::OverwritePartitions => new.remove_files(|file| replaces(&file.path)),
         }
-        let mut run = self.run.clone();
+        if self.mode == CommitMode::OverwritePartitions {
+            self.check_partitions(&run, &new)?;
+        }
         // Leave `ENUM` columns that were written as binary out of `columns`, because binary columns have no formula
         // type.
         let is_bytes = |ty: &String| matches!(ty.as_str(), "Binary" | "LargeBinary" | "BinaryView");
@@ -188,6 +204,22 @@ impl DatasetWriter {
         DatasetError::InvalidData { message: format!("{} holds a dataset {what}", self.dir.root), hint: Some(hint) }
     }
 
+    /// Fails if a partition in `kept` may be one that `run` should replace.
+    fn check_partitions(&self, run: &DatasetRun, kept: &Manifest) -> Result<(), DatasetError> {
+        for (level, name) in kept.partition_by.iter().enumerate() {
+            if let Some([old, new]) = kept.runs.iter().find_map(|old| run.incomparable_types(old, level, name)) {
+                let (old, new) = (old.name(), new.name());
+                return Err(self.refusal(
+                    &format!(
+                        "whose partition column {name:?} is {old}, and not {new}, so the partitions cannot be compared"
+                    ),
+                    "nothing was overwritten; give the column the same type, with --types or --date-order",
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if one of this run's column types cannot be read together with the same column of the runs in `kept`.
     fn check_types(&self, kept: &Manifest) -> Result<(), DatasetError> {
         let stored_types: BTreeSet<_> =
@@ -202,7 +234,12 @@ impl DatasetWriter {
     }
 
     pub(super) fn type_conflict(&self, column: &str, old: &str, new: &str) -> DatasetError {
-        let hint = "nothing was appended; give the column the same type, with a conversion in --set or with --types";
+        let hint = if [old, new].contains(&"Utf8") {
+            "nothing was appended; give the column the same type, with a conversion in --set or with --types; a column \
+             without values in CSV or NDJSON is taken as Utf8"
+        } else {
+            "nothing was appended; give the column the same type, with a conversion in --set or with --types"
+        };
         self.refusal(&format!("whose column {column:?} is {old}, and not {new}"), hint)
     }
 

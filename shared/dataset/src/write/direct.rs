@@ -116,7 +116,17 @@ impl WorkerRun {
         let options = WriteOptions { partition_by, direct: true, unsafe_commit, ..WriteOptions::default() };
         let (location, stores) = (sink.folder.clone(), Arc::clone(&storage.stores));
         let (origin, limits) = (RunOrigin { sort: spec.sort.clone(), ..RunOrigin::default() }, limits.clone());
-        let target = OutputTarget { location, options, mode, read: None, key: None, origin, stores, limits };
+        let target = OutputTarget {
+            location,
+            options,
+            mode,
+            read: None,
+            empty_columns: Vec::new(),
+            key: None,
+            origin,
+            stores,
+            limits,
+        };
         let codec = sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy);
         let mut writer = DatasetWriter::new(target, JobSpec { sort: Vec::new(), ..spec.clone() }, codec);
         writer.dir.dirs = dir.dirs;

@@ -107,6 +107,7 @@ pub struct OutputTarget {
     mode: CommitMode,
     /// The oldest version of the output dataset that the job read as an input, if any.
     read: Option<DatasetVersion>,
+    empty_columns: Vec<String>,
     key: Option<String>,
     origin: RunOrigin,
     stores: Arc<ObjectStores>,
@@ -149,6 +150,7 @@ impl OutputTarget {
             options,
             mode,
             read: None,
+            empty_columns: Vec::new(),
             key: None,
             origin: RunOrigin::default(),
             stores,
@@ -180,6 +182,12 @@ impl OutputTarget {
     pub fn note_read(&mut self, versions: &[DatasetVersion]) {
         let own = versions.iter().filter(|version| version.is_of(&self.location, &SharedDirs::Any));
         self.read = own.chain(&self.read).min_by_key(|version| version.read_at).cloned();
+    }
+
+    /// Records which columns of the job's input have no values, so that their guessed types cause no warning.
+    pub fn note_empty_columns(&mut self, input: &crate::OpenDataset) {
+        let columns = input.empty.iter().filter_map(|index| input.schema.columns.get(*index));
+        self.empty_columns = columns.map(|column| column.name.clone()).collect();
     }
 
     /// Returns the version of the output dataset that the job read, if the job replaces rows of that dataset.
@@ -238,6 +246,8 @@ pub struct DatasetWriter {
     slots: u32,
     run: DatasetRun,
     origin: RunOrigin,
+    /// The names of the input columns without a value in the sampled rows.
+    empty_columns: Vec<String>,
     warnings: Vec<String>,
     /// The lock that shows other processes that the run is alive.
     owner: Option<File>,
@@ -257,7 +267,7 @@ impl DatasetWriter {
     fn new(target: OutputTarget, spec: JobSpec, codec: Codec) -> Self {
         let read = target.overwritten_read().or_else(|| spec.output_read.clone());
         let read = read.or_else(|| DatasetRead::from_job(&spec, &absolute(&target.location)));
-        let OutputTarget { location, options, mode, key, origin, stores, limits, .. } = target;
+        let OutputTarget { location, options, mode, key, origin, stores, limits, empty_columns, .. } = target;
         let identity = key.map(|key| identity_of_key(&spec.queue.namespace, &key));
         let (partition_by, file_rows) = (options.partition_by.clone(), options.file_rows.unwrap_or(FILE_ROWS));
         let splitter =
@@ -285,6 +295,7 @@ impl DatasetWriter {
             slots: 0,
             run,
             origin,
+            empty_columns,
             warnings: Vec::new(),
             owner: None,
             may_count: false,
@@ -362,12 +373,24 @@ impl DatasetWriter {
         self.run.spellings = program.map(|program| self.planned_spellings(&program)).unwrap_or_default();
     }
 
-    /// Returns the formula type of each output column of the [`Self::typed_program`]. The map is empty for groups that
-    /// are written as text, whose types readers infer.
+    /// Returns the formula type of each output column of the [`Self::typed_program`]. Groups that are written as text
+    /// have types only for their partition columns, and readers infer the others.
     fn planned_types(&self, program: Option<&JobProgram>) -> BTreeMap<String, String> {
-        let has_types = !self.spec.reduces() || self.spec.format == RowFormat::Parquet;
-        let header = if has_types { program.and_then(|program| empty_results(program).ok()) } else { None };
-        header.and_then(|header| column_types(&header).ok()).unwrap_or_default()
+        let header = program.and_then(|program| empty_results(program).ok());
+        let mut types = header.and_then(|header| column_types(&header).ok()).unwrap_or_default();
+        if self.spec.reduces() && self.spec.format != RowFormat::Parquet {
+            types.retain(|name, _| self.is_partition(name));
+        }
+        types
+    }
+
+    fn is_partition(&self, column: &str) -> bool {
+        self.splitter.partition_by.iter().any(|key| key.trim() == column.trim())
+    }
+
+    /// Returns whether some key of `columns` is not a partition column.
+    fn has_file_column<T>(&self, columns: &BTreeMap<String, T>) -> bool {
+        columns.keys().any(|name| !self.is_partition(name))
     }
 
     fn write_files(&mut self, results: impl BufRead) -> Result<(), DatasetError> {

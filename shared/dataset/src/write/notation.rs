@@ -13,7 +13,7 @@ use quipu_calc::render::{OutputCell, own_names};
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::{OPENED_AT_ONCE, WrittenColumn, in_parallel, written_delimiter};
 use quipu_calc::table::{
-    InferOptions, InferRules, Inferred, RECORD_BYTES_MAX, decimal_separator, infer_with, standard_json,
+    INFER_ROWS_MAX, InferOptions, InferRules, Inferred, RECORD_BYTES_MAX, decimal_separator, infer_with, standard_json,
 };
 use quipu_spec::dataset::DatasetFile;
 use quipu_spec::job::{ColumnType, DateOrder, JobKind, NumberFormat, RowFormat, Spelling, TableFormat};
@@ -28,6 +28,15 @@ const SAMPLE_BYTES: usize = 256 * 1024;
 /// Infers the schema of a file that a run wrote.
 pub(super) fn infer_written(head: &[u8], is_whole: bool, options: InferOptions) -> Option<Inferred> {
     infer_with(head, is_whole, options, Arc::new(InferRules { has_header: true, ..InferRules::default() })).ok()
+}
+
+/// Returns the column with the widest type of its kind, because cells are copied even if they do not fit their type.
+fn widened(column: WrittenColumn) -> WrittenColumn {
+    match column.ty {
+        ColumnType::Int | ColumnType::Decimal(_) => WrittenColumn { ty: ColumnType::Float, ..column },
+        ColumnType::Date => WrittenColumn { ty: ColumnType::Timestamp, ..column },
+        _ => column,
+    }
 }
 
 fn example(column: WrittenColumn) -> String {
@@ -46,6 +55,7 @@ impl DatasetWriter {
         let mut spellings = BTreeMap::new();
         let JobKind::Map { schema, .. } = &self.spec.kind else { return spellings };
         let decimal = match (schema.format, self.splitter.format) {
+            _ if self.spec.reduces() => return spellings,
             (TableFormat::Csv, RowFormat::Csv) => decimal_separator(schema),
             (TableFormat::Ndjson, RowFormat::Csv | RowFormat::Ndjson) => b'.',
             _ => return spellings,
@@ -102,6 +112,7 @@ impl DatasetWriter {
                     |(head, is_whole): (Vec<u8>, _)| written_delimiter(&head, is_whole, &run.columns, Some(new));
                 self.sample(run).map_or(new, detect)
             }),
+            None if recorded == Some(new) => new,
             None => b',',
         };
         // A file of one column can be read with any delimiter that its cells lack.
@@ -133,7 +144,7 @@ impl DatasetWriter {
 
     fn unite_spellings(&self, manifest: &mut Manifest, options: InferOptions) -> Result<(), DatasetError> {
         let mut runs = Vec::from_iter(manifest.runs.iter_mut().filter(|run| run.has_rows()));
-        if runs.len() < 2 || !self.run.has_rows() || runs.iter().all(|run| run.columns.is_empty()) {
+        if runs.len() < 2 || !self.run.has_rows() || runs.iter().all(|run| !self.has_file_column(&run.columns)) {
             return Ok(());
         }
         // An ordinary append reads only one file, however many runs there are.
@@ -152,11 +163,22 @@ impl DatasetWriter {
             }
             let others = all.iter().map(|(_, (_, column))| *column).filter(|old| old.spelling != new.spelling);
             let Some(old) = others.min_by_key(|old| old.is_read_by(new.spelling)) else { continue };
-            let misfits = |common: Spelling| all.iter().filter(move |(_, (_, column))| !column.is_read_by(common));
+            let is_misfit = |index: usize, column: WrittenColumn, common: Spelling| {
+                // Plain ints may be followed by fractions that inference did not see. They are checked once, when
+                // they first meet `common`. Between other delimiters, their points may separate thousands.
+                let is_unchecked = options.delimiter == b','
+                    && runs[index].files.iter().map(|file| file.rows).sum::<u64>() > INFER_ROWS_MAX
+                    && (index + 1 == runs.len()
+                        || all.iter().rev().skip(1).all(|(_, (_, old))| old.spelling != common));
+                !if is_unchecked { widened(column) } else { column }.is_read_by(common)
+            };
+            let misfits =
+                |common: Spelling| all.iter().filter(move |(index, (_, column))| is_misfit(*index, *column, common));
             candidates.sort_by_key(|common| misfits(*common).count());
             let fits = |common: &Spelling| {
-                misfits(*common)
-                    .all(|(index, (_, column))| self.keeps_values(runs[*index], name, *column, *common, options))
+                misfits(*common).all(|(index, (_, column))| {
+                    self.keeps_values(runs[*index], name, widened(*column), *common, options)
+                })
             };
             let Some(common) = candidates.into_iter().find(fits) else {
                 return Err(self.refusal(
@@ -174,7 +196,7 @@ impl DatasetWriter {
     }
 
     fn knows_spellings(&self, run: &DatasetRun) -> bool {
-        !run.spellings.is_empty() || (run.id == self.run.id && !run.columns.is_empty())
+        self.has_file_column(&run.spellings) || (run.id == self.run.id && self.has_file_column(&run.columns))
     }
 
     /// Returns the names, types and spellings of a run's columns other than partitions, by their folded names.
@@ -189,7 +211,7 @@ impl DatasetWriter {
                 (column.name, WrittenColumn::new(ty, column.spelling))
             }));
         }
-        columns.retain(|(name, _)| !self.splitter.partition_by.iter().any(|key| key.trim() == name.trim()));
+        columns.retain(|(name, _)| !self.is_partition(name));
         columns.into_iter().map(|column| (column.0.trim().to_lowercase(), column)).collect()
     }
 
@@ -357,7 +379,7 @@ mod tests {
             ("", "31/01/2024", "2024-01-31", 1),
             ("", "2024-01-31 10:00:00", "2024-01-31T11:00:00+01:00", 1),
             ("", "", "", 1),
-            ("", "03", "3", 2),
+            ("", "03", "10", 2),
             ("", "9007199254740993", "9007199254740992", 2),
             ("k=int", "03", "3", 1),
             ("k=decimal(2)", "10.00", "10", 1),

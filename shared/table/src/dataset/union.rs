@@ -120,8 +120,9 @@ pub fn common_text_type(one: ColumnType, other: ColumnType) -> Option<ColumnType
 /// Replaces the inferred type of a text file's column with `ty`, the type that the file's writer declared.
 pub fn declare_type(part: &mut Inferred, index: usize, ty: ColumnType) {
     let column = &mut part.schema.columns[index];
+    let detected = column.spelling;
     *column = TableColumn::new(&*column.name, &*column.variable, ty);
-    column.spelling = part.sample.rules.declared_spelling(column);
+    column.spelling = part.sample.rules.declared_spelling(column, detected);
     if let Some(moments) = part.moments.get_mut(index) {
         *moments = None;
     }

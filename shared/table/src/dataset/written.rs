@@ -61,6 +61,11 @@ impl WrittenColumn {
         matches!(self.ty, ColumnType::Float | ColumnType::Decimal(_))
     }
 
+    /// Returns the order of day and month, if the values may depend on it.
+    pub fn date_order(self) -> Option<DateOrder> {
+        needed_order(self.spelling)
+    }
+
     /// Returns whether the values of both columns are read as one type other than string.
     pub fn is_comparable(self, other: Self) -> bool {
         super::common_text_type(self.ty, other.ty).is_some_and(|ty| ty != ColumnType::String)
@@ -108,12 +113,18 @@ impl WrittenColumn {
         })
     }
 
+    /// Returns the [keys](Self::key) that a cell has in the usual spellings.
+    pub fn possible_keys(self, text: &str) -> impl Iterator<Item = String> {
+        let usual = [(NumberFormat::POINT, DateOrder::Mdy), (NumberFormat::COMMA, DateOrder::Dmy)];
+        usual.into_iter().filter_map(move |(numbers, dates)| {
+            Self::new(self.ty, Spelling { numbers: Some(numbers), dates: Some(dates), short_years: true, trim: false })
+                .key(text)
+        })
+    }
+
     /// Returns the [key](Self::key) of a cell of unknown spelling, if the usual spellings give it exactly one value.
     pub fn evident_key(self, text: &str) -> Option<String> {
-        let usual = [(NumberFormat::POINT, DateOrder::Mdy), (NumberFormat::COMMA, DateOrder::Dmy)];
-        let mut keys = usual.into_iter().filter_map(|(numbers, dates)| {
-            Self::new(self.ty, Spelling { numbers: Some(numbers), dates: Some(dates), ..Spelling::default() }).key(text)
-        });
+        let mut keys = self.possible_keys(text);
         keys.next().filter(|first| keys.all(|other| other == *first))
     }
 }

@@ -69,9 +69,10 @@ impl InferRules {
         if self.recorded.is_empty() { None } else { self.recorded.get(&header.trim().to_lowercase()).copied() }
     }
 
-    /// Returns the spelling of a column whose type is declared, and not inferred.
-    pub(crate) fn declared_spelling(&self, column: &TableColumn) -> Spelling {
-        WrittenColumn::new(column.ty, self.recorded_for(&column.name).unwrap_or_default()).spelling
+    /// Returns the spelling of a column whose type is declared: the recorded one, or else the `detected` one.
+    pub(crate) fn declared_spelling(&self, column: &TableColumn, detected: Spelling) -> Spelling {
+        let recorded = if self.numbers.is_none() { self.recorded_for(&column.name) } else { None };
+        WrittenColumn::new(column.ty, recorded.unwrap_or(detected)).spelling
     }
 
     /// Returns whether a lowercase word, such as the name of a function, is known to occur in a calculation.

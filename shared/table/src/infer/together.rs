@@ -75,8 +75,9 @@ pub(crate) fn unite_spellings(
     let file_columns = united.schema.columns.len().saturating_sub(path_columns);
     for (position, key) in keys(&united.schema.columns[..file_columns]).enumerate().collect::<Vec<_>>() {
         let column = &mut united.schema.columns[position];
+        let detected = positions.get(&key).map(|pooled| readings[*pooled].column.spelling).unwrap_or_default();
         let Some((reading, _)) = table_reading(key) else {
-            column.spelling = model.sample.rules.declared_spelling(column);
+            column.spelling = model.sample.rules.declared_spelling(column, detected);
             continue;
         };
         column.spelling = reading.column.spelling;

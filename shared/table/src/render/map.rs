@@ -89,6 +89,12 @@ impl MapRenderer {
         if self.schema.format == TableFormat::Csv { self.schema.delimiter } else { b',' }
     }
 
+    /// Returns the decimal separator of a number in CSV. A replaced cell has that of the other cells in its column.
+    fn decimal_of(&self, cell: OutputCell) -> u8 {
+        let OutputCell::Input(input) = cell else { return self.decimal };
+        self.schema.columns[input].spelling.numbers.map_or(b'.', |format| format.decimal)
+    }
+
     /// Appends the rows of a block, except for the rows that the output omits. `records` are the rows' byte ranges in
     /// `bytes`, from [`crate::TableReader::next_block`], and `values` has the results of each formula. An unreadable
     /// row that is kept (`--on-error null`) is repaired to fit the output: cells are added or dropped, and a non-object
@@ -187,7 +193,7 @@ impl MapRenderer {
                 Ok(value) => match self.format {
                     RowFormat::Ndjson => value.json(out),
                     RowFormat::Plain => value.plain(out),
-                    _ => value.localised_csv(out, delimiter, self.decimal),
+                    _ => value.localised_csv(out, delimiter, self.decimal_of(*cell)),
                 },
                 Err(input) if is_csv => {
                     let field = self.fields.get(input);

@@ -1,0 +1,45 @@
+//! Compares the sample of a text file with the types and spellings that the manifest of its dataset records.
+
+use super::Inferred;
+use crate::dataset::{WrittenColumn, declare_type};
+use quipu_spec::job::ColumnType;
+
+impl Inferred {
+    /// Gives the column at `index` the type `ty` with which it was written, where inference cannot recover that type.
+    /// `has_dates` is whether other files were written with dates in the column.
+    pub fn restore_type(&mut self, index: usize, ty: ColumnType, has_dates: bool) {
+        let (column, seen) = (&mut self.schema.columns[index], &mut self.sample.evidence[index]);
+        // These are cells such as `07`, which are numbers only if their column is declared so.
+        let codes = seen.numerals.count.saturating_sub(seen.plain.numbers());
+        match (ty, column.ty) {
+            // The writer could not tell the day from the month, but the other files may.
+            (ColumnType::String, _) if has_dates && seen.needs_order => {}
+            (ColumnType::String | ColumnType::Decimal(_) | ColumnType::Boolean, _) => declare_type(self, index, ty),
+            // `07` is a valid float, but not a valid int.
+            (ColumnType::Int, _) if seen.codes > 0 => {}
+            (ColumnType::Int | ColumnType::Float, ColumnType::String)
+                if codes > 0 && codes + seen.in_either >= seen.filled() =>
+            {
+                declare_type(self, index, ty);
+            }
+            (ColumnType::Float, ColumnType::Int) if !seen.plain.inexact.is_some() => {
+                (column.ty, seen.prefers_float) = (ty, true);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether a cell of the column at `index` may be valid both as it was `written` and as it is `read`, with
+    /// different values. A format that the user specifies is taken to be right.
+    pub fn is_misread(&self, index: usize, written: WrittenColumn, read: WrittenColumn) -> bool {
+        let (Some(seen), rules) = (self.sample.evidence.get(index), &self.sample.rules) else { return false };
+        let decimal = |column: WrittenColumn| column.spelling.numbers.map_or(b'.', |format| format.decimal);
+        let changes_numbers = rules.numbers.is_none()
+            && decimal(written) != decimal(read)
+            && (seen.ambiguous.is_some() || (seen.is_partial && written.has_fractions()));
+        let changes_dates = rules.date_order.is_none()
+            && written.date_order().zip(read.date_order()).is_some_and(|(one, other)| one != other)
+            && seen.needs_order;
+        written.is_comparable(read) && (changes_numbers || changes_dates)
+    }
+}
