@@ -9,7 +9,9 @@ mod rules;
 mod together;
 
 pub use later_rows::SpellingSearch;
+pub use recorded::declare_type;
 pub use rules::{ColumnRole, ColumnRoles, InferRules};
+pub(crate) use rules::{needed_order, spelling_for};
 pub(crate) use together::unite_spellings;
 
 use super::cell::{MomentKind, trim};

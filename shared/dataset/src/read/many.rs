@@ -4,18 +4,19 @@ use super::find::{FoundTable, find, too_many_files};
 use super::guesses::title_warning;
 use super::part::{PartReader, ReadyPart, format_of_extension};
 use super::pattern::{FileOrigin, FoundFile};
+use super::written::{keep_misread_as_text, respell_partition, restore_types};
 use crate::dir::layout::{dataset_dirs, enclosing_dirs};
 use crate::dir::{DatasetVersion, WrittenTypes};
 use crate::error::DatasetError;
 use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
 use quipu_calc::table::dataset::{
-    OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, WrittenColumn, common_text_type, declare_type, given_type,
-    in_parallel, respell_keys, respelled_keys, unite,
+    OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, common_text_type, given_type, in_parallel, respell_keys,
+    respelled_keys, unite,
 };
 use quipu_calc::table::{INFER_ROWS_MAX, Inferred, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
-use quipu_spec::dataset::{PartLocation, directory_of, run_of};
-use quipu_spec::job::{ColumnType, DateOrder, Scalar, Spelling, TableColumn, TableFormat};
-use std::collections::{BTreeSet, HashMap, HashSet};
+use quipu_spec::dataset::{PartLocation, directory_of};
+use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat};
+use std::collections::{BTreeSet, HashMap};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,9 +32,9 @@ const SEARCHED_FILES_MAX: usize = 32;
 const COPIED_AT_ONCE: usize = 1 << 20;
 
 /// A file, paired with the values of its path-derived columns (partition values and the file name column).
-type Valued = (FoundFile, Vec<Option<String>>);
+pub(super) type Valued = (FoundFile, Vec<Option<String>>);
 /// A file with its schema, which it may share with other files.
-type InferredPart = (ReadyPart, Arc<Inferred>);
+pub(super) type InferredPart = (ReadyPart, Arc<Inferred>);
 
 impl PartReader<'_> {
     /// Returns the parts of the table, its schema, and the versions of the datasets in it.
@@ -340,99 +341,9 @@ impl PartReader<'_> {
     }
 }
 
-/// Converts the values of the partition column `key` from their recorded spellings to the plain one, if all are valid.
-/// `given` and `order` are the user's type and date order, which apply to dates that were written as strings.
-fn respell_partition(
-    files: &mut [Valued],
-    (index, key): (usize, &str),
-    written: &WrittenTypes,
-    given: Option<ColumnType>,
-    order: Option<DateOrder>,
-) {
-    let columns = || files.iter().filter_map(|(file, _)| written.column(&file.name, key));
-    let ordered = order.and_then(|order| {
-        let mut types = given.into_iter().chain(columns().map(|column| column.ty));
-        let ty = types.find(|ty| matches!(ty, ColumnType::Date | ColumnType::Timestamp))?;
-        Some(WrittenColumn::new(ty, Spelling { dates: Some(order), short_years: true, ..Spelling::default() }))
-    });
-    let spelled = ordered.or_else(|| columns().find(|column| !column.spelling.is_plain()));
-    let Some(spelled) = spelled.filter(|_| given != Some(ColumnType::String)) else { return };
-    let plain = |(file, values): &Valued| {
-        let Some(text) = &values[index] else { return Some(None) };
-        let plain = match written.column(&file.name, key) {
-            // Earlier releases recorded no spellings.
-            Some(own) if own.is_comparable(spelled) => own.plain_text(text).or_else(|| spelled.plain_text(text)),
-            Some(_) => ordered?.plain_text(text),
-            None => WrittenColumn::new(spelled.ty, Spelling::default()).plain_text(text).filter(|plain| plain == text),
-        };
-        plain.map(Some)
-    };
-    let Some(texts) = files.iter().map(plain).collect::<Option<Vec<_>>>() else { return };
-    for ((_, values), text) in files.iter_mut().zip(texts) {
-        values[index] = text;
-    }
-}
-
 /// Returns whether the file's path has a partition directory with this key, in any letter case.
 fn is_below(file: &FoundFile, key: &str) -> bool {
     file.is_below(key) || file.partitions().iter().any(|(own, _)| same_name(own, key))
-}
-
-/// For the text files of datasets, restores the column types that their manifests record.
-fn restore_types(parts: &mut [InferredPart], written: &WrittenTypes) {
-    let dates = written.date_columns();
-    for (ready, part) in parts.iter_mut().filter(|(_, part)| !part.schema.format.is_columnar()) {
-        for index in 0..part.schema.columns.len() {
-            let name = &part.schema.columns[index].name;
-            if let Some(ty) = written.get(&ready.part.name, name)
-                && !part.empty.contains(&index)
-            {
-                let has_dates = dates.contains(&name.trim().to_lowercase());
-                Arc::make_mut(part).restore_type(index, ty, has_dates);
-            }
-        }
-    }
-}
-
-/// Makes a column of `table` a string if its detected spelling would change the values of a dataset among `parts`.
-///
-/// # Errors
-/// If the user has given that column a type.
-fn keep_misread_as_text(
-    table: &mut Inferred,
-    parts: &[(&str, &Inferred)],
-    written: &WrittenTypes,
-) -> Result<(), DatasetError> {
-    for (position, column) in table.schema.columns.clone().into_iter().enumerate() {
-        let own = Vec::from_iter(parts.iter().filter_map(|(path, part)| {
-            let (index, own) =
-                part.schema.columns.iter().enumerate().find(|(_, own)| same_name(&own.name, &column.name))?;
-            Some((*path, *part, index, own))
-        }));
-        let spelled_runs: HashSet<_> =
-            own.iter().filter(|(.., own)| own.spelling.numbers.is_some()).map(|(path, ..)| run_of(path)).collect();
-        let misread = own.iter().find(|(path, part, index, own)| {
-            written.column(path, &own.name).is_some_and(|recorded| {
-                // A run without spellings is plain, unless its files show that an earlier release wrote it.
-                let is_plain =
-                    recorded.has_fractions() && part.schema.delimiter == b',' && !spelled_runs.contains(&run_of(path));
-                (is_plain || written.has_spelling(path, &own.name))
-                    && part.is_misread(*index, recorded, WrittenColumn::new(column.ty, column.spelling))
-            })
-        });
-        let Some((path, ..)) = misread else { continue };
-        let message =
-            format!("column {:?} of {path} was written in another format than the table seems to have", column.name);
-        let hint = "read the dataset separately, or give the format of all files with --decimal or --date-order";
-        if column.is_declared {
-            return Err(DatasetError::InvalidData { message, hint: Some(hint) });
-        }
-        declare_type(table, position, ColumnType::String);
-        table
-            .warnings
-            .push(TableWarning { column: None, text: format!("{message}, so it is taken as string; {hint}") });
-    }
-    Ok(())
 }
 
 fn folded_names(part: &Inferred) -> BTreeSet<String> {

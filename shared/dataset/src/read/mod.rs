@@ -21,6 +21,7 @@ mod sheet;
 mod sheet_archive;
 mod snapshot;
 mod statistics;
+mod written;
 
 pub use dialect::{Dialect, Quote, TextEncoding};
 pub use find::names_files;

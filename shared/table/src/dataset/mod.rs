@@ -20,6 +20,7 @@ mod text_scan;
 mod union;
 mod written;
 
+pub use crate::infer::declare_type;
 pub use index::{DatasetIndex, JoinedPart};
 pub use quipu_columnar::may_append;
 pub use quipu_table_base::names::given_type;
@@ -31,8 +32,7 @@ pub use slices::{PartSlices, RowLocation};
 pub use summary::{ColumnSummary, TableSummary};
 pub use text::SliceRecords;
 pub use text_scan::{ScanProgress, TextScan};
-pub use union::{UnionOptions, common_text_type, declare_type, unite};
-pub(crate) use written::needed_order;
+pub use union::{UnionOptions, common_text_type, unite};
 pub use written::{WrittenColumn, written_delimiter};
 
 pub use columnar_parts::OpenParts;

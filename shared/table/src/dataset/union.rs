@@ -117,22 +117,6 @@ pub fn common_text_type(one: ColumnType, other: ColumnType) -> Option<ColumnType
     })
 }
 
-/// Replaces the inferred type of a text file's column with `ty`, the type that the file's writer declared.
-pub fn declare_type(part: &mut Inferred, index: usize, ty: ColumnType) {
-    let column = &mut part.schema.columns[index];
-    let detected = column.spelling;
-    *column = TableColumn::new(&*column.name, &*column.variable, ty);
-    column.spelling = part.sample.rules.declared_spelling(column, detected);
-    if let Some(moments) = part.moments.get_mut(index) {
-        *moments = None;
-    }
-    let about = format!("column {:?} ", column.variable);
-    part.notes.retain(|note| !note.starts_with(&about));
-    part.warnings.retain(|warning| warning.column.as_ref() != Some(&column.name));
-    part.sample.order_doubts.retain(|doubt| doubt.column.as_ref() != Some(&column.name));
-    part.sample.declared.push(index);
-}
-
 fn check_same_format(
     (first, one): (&str, &TableSchema),
     (second, two): (&str, &TableSchema),

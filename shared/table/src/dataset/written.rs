@@ -1,6 +1,6 @@
 //! Interprets the text files and partition directories that Quipu wrote. Their cells keep the spelling of the input.
 
-use crate::infer::csv_headers;
+use crate::infer::{csv_headers, needed_order, spelling_for};
 use crate::layout::DELIMITERS;
 use crate::read::scalar_of;
 use crate::render::write_plain;
@@ -28,11 +28,6 @@ pub fn written_delimiter(head: &[u8], is_whole: bool, columns: &BTreeMap<String,
     candidates().find(fits).unwrap_or_else(|| delimiter_of(head, is_whole, None))
 }
 
-/// Returns the order of `spelling`, unless its dates, such as `2025/01/31`, are the same in every order.
-pub(crate) fn needed_order(spelling: Spelling) -> Option<DateOrder> {
-    spelling.dates.filter(|order| *order != DateOrder::Ymd || spelling.short_years)
-}
-
 /// The type and the spelling with which a column was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WrittenColumn {
@@ -45,15 +40,7 @@ pub struct WrittenColumn {
 impl WrittenColumn {
     /// Creates a column with the part of `spelling` that applies to numbers or dates of the type `ty`.
     pub fn new(ty: ColumnType, spelling: Spelling) -> Self {
-        let plain = Spelling::default();
-        let spelling = match ty {
-            ColumnType::Int | ColumnType::Float | ColumnType::Decimal(_) => {
-                Spelling { numbers: spelling.numbers, ..plain }
-            }
-            ColumnType::Date | ColumnType::Timestamp => Spelling { numbers: None, trim: false, ..spelling },
-            ColumnType::Boolean | ColumnType::String => plain,
-        };
-        Self { ty, spelling }
+        Self { ty, spelling: spelling_for(ty, spelling) }
     }
 
     /// Returns whether the values may have a decimal separator.

@@ -2,10 +2,10 @@
 
 use super::InferRules;
 use super::clock_times::ClockTimes;
+use super::needed_order;
 use crate::cell::{
     CellKind, EXACT_INT_MAX, MomentKind, classify, is_long_int, is_null_word, parse_float, parse_int, trim,
 };
-use crate::dataset::needed_order;
 use crate::shorten;
 use crate::spelling::{WrittenMoment, with_plain_digits};
 use quipu_spec::job::{ColumnType, DateOrder, NumberFormat, Spelling};

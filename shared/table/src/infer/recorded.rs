@@ -1,8 +1,23 @@
 //! Compares the sample of a text file with the types and spellings that the manifest of its dataset records.
 
-use super::Inferred;
-use crate::dataset::{WrittenColumn, declare_type};
-use quipu_spec::job::ColumnType;
+use super::{Inferred, needed_order};
+use quipu_spec::job::{ColumnType, Spelling, TableColumn};
+
+/// Replaces the inferred type of a text file's column with `ty`, the type that the file's writer declared.
+pub fn declare_type(part: &mut Inferred, index: usize, ty: ColumnType) {
+    let column = &mut part.schema.columns[index];
+    let detected = column.spelling;
+    *column = TableColumn::new(&*column.name, &*column.variable, ty);
+    column.spelling = part.sample.rules.declared_spelling(column, detected);
+    if let Some(moments) = part.moments.get_mut(index) {
+        *moments = None;
+    }
+    let about = format!("column {:?} ", column.variable);
+    part.notes.retain(|note| !note.starts_with(&about));
+    part.warnings.retain(|warning| warning.column.as_ref() != Some(&column.name));
+    part.sample.order_doubts.retain(|doubt| doubt.column.as_ref() != Some(&column.name));
+    part.sample.declared.push(index);
+}
 
 impl Inferred {
     /// Gives the column at `index` the type `ty` with which it was written, where inference cannot recover that type.
@@ -31,15 +46,15 @@ impl Inferred {
 
     /// Returns whether a cell of the column at `index` may be valid both as it was `written` and as it is `read`, with
     /// different values. A format that the user specifies is taken to be right.
-    pub fn is_misread(&self, index: usize, written: WrittenColumn, read: WrittenColumn) -> bool {
+    pub fn is_misread(&self, index: usize, has_fractions: bool, written: Spelling, read: Spelling) -> bool {
         let (Some(seen), rules) = (self.sample.evidence.get(index), &self.sample.rules) else { return false };
-        let decimal = |column: WrittenColumn| column.spelling.numbers.map_or(b'.', |format| format.decimal);
+        let decimal = |spelling: Spelling| spelling.numbers.map_or(b'.', |format| format.decimal);
         let changes_numbers = rules.numbers.is_none()
             && decimal(written) != decimal(read)
-            && (seen.ambiguous.is_some() || (seen.is_partial && written.has_fractions()));
+            && (seen.ambiguous.is_some() || (seen.is_partial && has_fractions));
         let changes_dates = rules.date_order.is_none()
-            && written.date_order().zip(read.date_order()).is_some_and(|(one, other)| one != other)
+            && needed_order(written).zip(needed_order(read)).is_some_and(|(one, other)| one != other)
             && seen.needs_order;
-        written.is_comparable(read) && (changes_numbers || changes_dates)
+        changes_numbers || changes_dates
     }
 }

@@ -1,8 +1,22 @@
 //! The inputs to type inference that come from the user's options and the job's formulas.
 
-use crate::dataset::WrittenColumn;
-use quipu_spec::job::{DateOrder, NumberFormat, Spelling, TableColumn};
+use quipu_spec::job::{ColumnType, DateOrder, NumberFormat, Spelling, TableColumn};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Returns the order of `spelling`, unless its dates, such as `2025/01/31`, are the same in every order.
+pub(crate) fn needed_order(spelling: Spelling) -> Option<DateOrder> {
+    spelling.dates.filter(|order| *order != DateOrder::Ymd || spelling.short_years)
+}
+
+/// Returns the part of `spelling` that applies to numbers or dates of the type `ty`.
+pub(crate) fn spelling_for(ty: ColumnType, spelling: Spelling) -> Spelling {
+    let plain = Spelling::default();
+    match ty {
+        ColumnType::Int | ColumnType::Float | ColumnType::Decimal(_) => Spelling { numbers: spelling.numbers, ..plain },
+        ColumnType::Date | ColumnType::Timestamp => Spelling { numbers: None, trim: false, ..spelling },
+        ColumnType::Boolean | ColumnType::String => plain,
+    }
+}
 
 /// A way in which a job uses a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +86,7 @@ impl InferRules {
     /// Returns the spelling of a column whose type is declared: the recorded one, or else the `detected` one.
     pub(crate) fn declared_spelling(&self, column: &TableColumn, detected: Spelling) -> Spelling {
         let recorded = if self.numbers.is_none() { self.recorded_for(&column.name) } else { None };
-        WrittenColumn::new(column.ty, recorded.unwrap_or(detected)).spelling
+        spelling_for(column.ty, recorded.unwrap_or(detected))
     }
 
     /// Returns whether a lowercase word, such as the name of a function, is known to occur in a calculation.
