@@ -16,7 +16,7 @@ use quipu_calc::table::dataset::{
 use quipu_calc::table::{INFER_ROWS_MAX, Inferred, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
 use quipu_spec::dataset::{PartLocation, directory_of};
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,8 +46,8 @@ impl PartReader<'_> {
             find(paths, &self.storage, self.options.limits.table_files_max)?;
         let (columns, files) = self.path_columns(files, !(is_one || self.options.no_partitions), &written);
         let (spellings, is_one_dataset) = written.spellings(files.iter().map(|(file, _)| file.name.as_str()));
-        self.use_manifests(written, &spellings);
-        // The types of a single named file are inferred.
+        // The types and spellings of a single named file are inferred.
+        self.use_manifests(written, &if is_one { BTreeMap::new() } else { spellings });
         let written = if is_one { &WrittenTypes::default() } else { &self.written };
         let (parts, mut inferred) = if let ([(file, _)], []) = (&files[..], &columns[..]) {
             let failure = |error: TableError| DatasetError::Table(error.in_part(&file.name));

@@ -246,6 +246,9 @@ impl<'a> PartReader<'a> {
         let read = |error| DatasetError::read(&file.name, error);
         let Begun { head, rest, location, local } = self.begin(&file.origin).map_err(read)?;
         let written_delimiter = self.written.delimiter(&name, &head, head.len() < HEAD_BYTES);
+        // A decimal separator that the user gives also decides between delimiters, as it does for the table's other files.
+        let decimal = self.options.dialect.numbers().map(|format| format.decimal);
+        let written_delimiter = written_delimiter.filter(|delimiter| Some(*delimiter) != decimal);
         let is_written = written_delimiter.is_some();
         let is_workbook = head.starts_with(ZIP);
         if self.options.sheet.is_some() && !is_workbook {
