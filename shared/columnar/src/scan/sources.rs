@@ -138,9 +138,7 @@ fn gaps(plan: &ScanPlan, slice: &FileSlice) -> Arc<[Range<u64>]> {
     let origin_of = |index: usize| {
         let slot = plan.columns.binary_search_by_key(&index, |column| column.index).ok()?;
         Some(&slice.origins[slot]).filter(|origin| match origin {
-            ColumnOrigin::Stored(stored) => {
-                default_type(file.types().field(*stored).data_type()) == Some(plan.columns[slot].ty)
-            }
+            ColumnOrigin::Stored(stored) => keeps_values(&plan.columns[slot], file.types().field(*stored).data_type()),
             ColumnOrigin::Constant(_) => true,
         })
     };
@@ -148,9 +146,17 @@ fn gaps(plan: &ScanPlan, slice: &FileSlice) -> Arc<[Range<u64>]> {
 }
 
 /// Returns whether formulas see the same values in a column of the type `stored` as after its conversion to the table's
-/// type. A conversion to nanoseconds can overflow.
+/// type, if that conversion succeeds.
+fn keeps_values(column: &PlannedColumn, stored: &DataType) -> bool {
+    let common = column.field.data_type();
+    // Formulas see these as ints in the table's unit.
+    let counts_units = matches!(common, DataType::Time32(_) | DataType::Time64(_) | DataType::Duration(_));
+    [stored, common].map(default_type) == [Some(column.ty); 2] && (stored == common || !counts_units)
+}
+
+/// Returns whether a column of the type `stored` needs no conversion for formulas. One to nanoseconds can overflow.
 fn is_read_as_stored(column: &PlannedColumn, stored: &DataType) -> bool {
     let common = column.field.data_type();
     let may_overflow = stored != common && matches!(common, DataType::Timestamp(TimeUnit::Nanosecond, _));
-    [stored, common].map(default_type) == [Some(column.ty); 2] && !may_overflow
+    keeps_values(column, stored) && !may_overflow
 }

@@ -1,11 +1,13 @@
 //! Compares the scan of several files with the Arrow reader's scan of one file with the same rows.
 
 use super::{cells, leading_cells, reader, schema, table, writer_settings, written};
+use crate::{ColumnBounds, RowPredicate, common_field, conflict_in, converted};
 use crate::{ColumnOrigin, ColumnarFile, ColumnarReader, Decode, FileSlice, ReadCheck, RowsRequest, Source};
 use arrow_array::{
     ArrayRef, DurationMillisecondArray, Float32Array, Int16Array, Int32Array, Int64Array, RecordBatch, StringArray,
     Time32MillisecondArray, UInt8Array, UInt16Array, UInt32Array, UInt64Array,
 };
+use arrow_schema::{DataType, Field};
 use bytes::Bytes;
 use parquet::file::properties::WriterProperties;
 use quipu_kernel::budget::ByteBudget;
@@ -117,6 +119,59 @@ fn narrow_and_missing_columns_get_the_type_of_the_table() {
     reader.next_block(&mut block).unwrap();
     assert!(cells(&[block], 0).into_iter().eq(expected.iter().map(|value| Some(value?.to_string()))));
     assert_eq!(**reader.read_selected(None).unwrap().unwrap()[0].column(0), expected);
+}
+
+/// Returns 600 rows that store the integer 5 as the type `ty`.
+fn fives(ty: &str) -> ArrayRef {
+    let ty: DataType = ty.parse().unwrap();
+    let bytes = 5_i128.to_le_bytes()[..ty.primitive_width().unwrap()].repeat(600);
+    let data =
+        arrow_array::new_empty_array(&ty).to_data().into_builder().len(600).buffers(vec![bytes.as_slice().into()]);
+    arrow_array::make_array(data.build().unwrap())
+}
+
+/// Excludes rows unless their bounds are unknown, or equal to the first ones that it has seen.
+#[derive(Debug, Default)]
+struct FirstBounds(std::sync::OnceLock<[Scalar; 2]>);
+
+impl RowPredicate for FirstBounds {
+    fn columns(&self) -> &[usize] {
+        &[0]
+    }
+
+    fn excludes(&self, bounds: &[ColumnBounds]) -> bool {
+        match &bounds[0] {
+            ColumnBounds::Between(ends) => self.0.get_or_init(|| ends.clone()) != ends,
+            other => *other == ColumnBounds::Null,
+        }
+    }
+}
+
+#[test]
+fn file_of_another_type_is_read_and_pruned_like_its_conversion() {
+    let types = "Int8;UInt32;Int64;UInt64;Float32;Float64;Decimal128(9, 2);Decimal128(30, 4);Date32;Timestamp(s);\
+                 Timestamp(ms);Timestamp(ns);Time32(s);Time32(ms);Time64(us);Time64(ns);Duration(s);Duration(ms);Duration(ns)";
+    let arrays = Vec::from_iter(types.split(';').map(fives));
+    let field = |array: &ArrayRef| Field::new("c", array.data_type().clone(), true);
+    let memory = RunMemory::new(ByteBudget::new("none", u64::MAX));
+    for (own, other) in arrays.iter().flat_map(|own| arrays.iter().map(move |other| (own, other))) {
+        let common = common_field(&field(own), &field(other), &|_, _| String::new());
+        if conflict_in(&common).is_some() {
+            continue;
+        }
+        let files = [converted(own, &common, &mut |_| Ok(())).unwrap(), Arc::clone(own)].map(one_column);
+        let predicates: &[Arc<dyn RowPredicate>] = &[Arc::new(FirstBounds::default())];
+        let (wanted, decode) = (&[0], Decode::Wanted);
+        let request = RowsRequest { wanted, decode, kept: None, whole_blocks: true, rows: 0..1_200, predicates };
+        let slices = Box::new(files.each_ref().map(|file| Ok(slice(file, 1))).into_iter());
+        let mut block = Block::default();
+        ColumnarReader::from_files(slices, &schema(&files[0]), request, &memory)
+            .unwrap()
+            .next_block(&mut block)
+            .unwrap();
+        let cells = cells(&[block], 0);
+        assert_eq!(cells[1_199], cells[0], "{} as {}", own.data_type(), common.data_type());
+    }
 }
 
 #[test]
