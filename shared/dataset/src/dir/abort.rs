@@ -85,6 +85,10 @@ impl DatasetDir {
         // listing.
         let manifest = self.manifest()?.manifest;
         let mut others = CommittedFiles::new(&self.stores);
+        // The directory may be a symbolic link to a partition of another dataset.
+        let resolved = fs::canonicalize(&self.root).map(|real| format!("{}/", real.display()));
+        let roots = [Some(&self.root), resolved.as_ref().ok()];
+        let names = |file: &&StoredFile| roots.map(|root| Some(format!("{}{}", root?, file.path)));
         let mut found = AbandonedFiles::default();
         for (run, own) in open_runs(&files, &Leftovers::new(&manifest, &[])) {
             let is_old = own.iter().all(|file| file.modified.elapsed().is_ok_and(|age| age >= older_than));
@@ -93,7 +97,7 @@ impl DatasetDir {
             }
             if files[..private_files].iter().any(|file| file.run() == Some(run)) {
                 found.staged_runs.push(run.to_owned());
-            } else if !others.has_any(own.iter().map(|file| self.at(&file.path)))? {
+            } else if !others.has_any(own.iter().flat_map(names).flatten())? {
                 // No manifest of an enclosing or nested dataset lists this run's files either, so they are abandoned.
                 found.other_runs.push(run.to_owned());
             }
