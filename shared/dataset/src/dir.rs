@@ -166,10 +166,10 @@ impl DatasetDir {
         Ok(operation(&self.dirs, &self.local_path(path)?)?)
     }
 
-    /// Creates the local `_quipu/` directory, and returns the ID of the device that holds it.
-    fn prepare_private_directory(&self) -> Result<u64, DatasetError> {
-        let device = self.on_disk(MANIFEST, |dirs, path| dirs.prepare_directory_of(path));
-        device.map_err(|error| DatasetError::write(&self.at(PRIVATE_DIR), error))
+    /// Creates the local `_quipu/` directory.
+    fn prepare_private_directory(&self) -> Result<(), DatasetError> {
+        let prepared = self.on_disk(MANIFEST, |dirs, path| dirs.prepare_directory_of(path));
+        prepared.map_err(|error| DatasetError::write(&self.at(PRIVATE_DIR), error))
     }
 
     /// Writes `bytes` to `path` atomically, on behalf of `run`.

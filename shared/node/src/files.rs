@@ -11,6 +11,7 @@ use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 /// Where tables may be opened by their paths.
@@ -49,6 +50,22 @@ impl SharedFileError {
     /// Whether the path is forbidden, as opposed to missing or unreadable.
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Off { .. } | Self::Outside { .. } | Self::Link { .. } | Self::OutputLink { .. })
+    }
+}
+
+/// Identifies a mount within this process. A file can be renamed only between directories with equal IDs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MountId {
+    device: u64,
+    /// The first field of the mount's line in `/proc/self/mountinfo`. It distinguishes bind mounts of one device.
+    pub(crate) number: Option<String>,
+}
+
+impl MountId {
+    pub(crate) fn new(directory: &File) -> io::Result<Self> {
+        let facts = fs::read_to_string(format!("/proc/self/fdinfo/{}", directory.as_raw_fd())).unwrap_or_default();
+        let number = facts.lines().find_map(|line| Some(line.strip_prefix("mnt_id:")?.trim().to_owned()));
+        Ok(Self { device: directory.metadata()?.dev(), number })
     }
 }
 

@@ -4,11 +4,11 @@
 //! directory, as in [`crate::files`]. No symbolic link is followed, because a link could lead to the directory of
 //! another namespace.
 
-use crate::files::{SharedDirs, SharedFileError};
+use crate::files::{MountId, SharedDirs, SharedFileError};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, renameat};
-use nix::sys::stat::{Mode, mkdirat};
-use nix::unistd::{AccessFlags, UnlinkatFlags, faccessat, unlinkat};
+use nix::sys::stat::{Mode, fstatat, mkdirat};
+use nix::unistd::{AccessFlags, UnlinkatFlags, faccessat, geteuid, unlinkat};
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -19,6 +19,9 @@ const FILE_BITS: u32 = 0o664;
 /// The mode bits of a group-shared directory: set-group-id, and write access for the group.
 const SHARED_BITS: u32 = 0o2020;
 const GROUP_BITS: u32 = 0o070;
+/// In a directory with this bit, only root and the owners of the file or the directory may remove a file.
+const STICKY_BIT: u32 = 0o1000;
+const ROOT_USER: u32 = 0;
 
 /// The directory below which paths are resolved.
 struct OutputRoot<'a> {
@@ -115,13 +118,29 @@ impl SharedDirs {
         })
     }
 
-    /// Creates the parent directory of `path` if it is missing, and checks that this process may write there. Returns
-    /// the directory's device number.
-    pub fn prepare_directory_of(&self, path: &Path) -> Result<u64, SharedFileError> {
+    /// Creates the parent directory of `path` if it is missing, and checks that this process may write there.
+    pub fn prepare_directory_of(&self, path: &Path) -> Result<(), SharedFileError> {
+        self.in_root(path, |root| check_writable(&root.parent_of(root.within(path)?)?.0))
+    }
+
+    /// Returns the mount of the deepest existing directory above `path`.
+    pub fn mount_above(&self, path: &Path) -> Result<MountId, SharedFileError> {
         self.in_root(path, |root| {
-            let (directory, _) = root.parent_of(root.within(path)?)?;
-            faccessat(&directory, ".", AccessFlags::W_OK | AccessFlags::X_OK, AtFlags::empty())?;
-            Ok(directory.metadata()?.dev())
+            let mut above = root.within(path)?.ancestors().skip(1).map(|path| root.open(path));
+            MountId::new(&above.find(|opened| !matches!(opened, Err(Errno::ENOENT))).ok_or(Errno::ENOENT)??)
+        })
+    }
+
+    /// Checks that a file exists, and that permissions allow this process to remove it.
+    pub fn check_removable(&self, path: &Path) -> Result<(), SharedFileError> {
+        self.in_root(path, |root| {
+            let (directory, name) = root.entry(path)?;
+            let owner = fstatat(&directory, name, AtFlags::AT_SYMLINK_NOFOLLOW)?.st_uid;
+            let parent = directory.metadata()?;
+            if parent.mode() & STICKY_BIT != 0 && ![ROOT_USER, owner, parent.uid()].contains(&geteuid().as_raw()) {
+                return Err(Errno::EPERM.into());
+            }
+            check_writable(&directory)
         })
     }
 
@@ -184,6 +203,10 @@ impl SharedDirs {
             _ => SharedFileError::Io { path: name(), error },
         })
     }
+}
+
+fn check_writable(directory: &File) -> io::Result<()> {
+    Ok(faccessat(directory, ".", AccessFlags::W_OK | AccessFlags::X_OK, AtFlags::empty())?)
 }
 
 /// Returns the directory and the last component of a path.

@@ -133,6 +133,31 @@ impl Site {
 }
 
 #[test]
+fn worker_with_its_own_mount_of_a_partition_does_not_commit() {
+    let Some(mut site) = Site::start(HEALTHY, &[("bad", HEALTHY)]) else { return };
+    let mounts = [("empty", "-t tmpfs none"), ("read-only", "--bind -o ro y=1"), ("stale", "--bind _copy")];
+    let overwrite = |site: &Site, name: &str| {
+        let dataset = site.path(&format!("out/{name}/"));
+        site.output(&format!("submit sweep x --over x=2,3 --as y --partition-by y --direct --overwrite -o {dataset}"))
+    };
+    for (name, mount) in mounts {
+        let dataset = site.path(&format!("out/{name}/"));
+        run(&["map", &site.path("in/t.csv"), "--set", "y=x", "--partition-by", "y", "-o", &dataset]).ok();
+        site.change(0, &format!("cd out/{name} && cp -a y=1 _copy && mount {mount} y=1"));
+    }
+    let error = site.failure(&overwrite(&site, "empty"), 70);
+    assert!(error.contains("empty/y=1/: it is on another mount"), "{error}");
+    assert!(error.contains("bad"), "{error}");
+    assert_eq!(run(&["map", "x", &site.path("out/empty"), "-O", "plain"]).ok(), "1\n");
+
+    site.add("good", HEALTHY);
+    for (name, _) in mounts {
+        site.output(&format!("job wait {}", overwrite(&site, name).trim()));
+        assert!(names(site.path(&format!("out/{name}/y=1")).as_ref()).is_empty(), "{name}");
+    }
+}
+
+#[test]
 fn worker_is_avoided_until_its_missing_mount_is_restored() {
     let Some(mut site) = Site::start(HEALTHY, &[("bad", NO_OUTPUT), ("good", HEALTHY)]) else { return };
     site.assert_bypasses_bad_worker();

@@ -3,7 +3,7 @@
 //! Any process may do this at any time, even with an outdated manifest. That is safe because a run that has ended stays
 //! ended, and the manifest never again lists a file of an ended run that it omits.
 
-use super::layout::{abort_marker, commit_marker, is_final_path, is_run_path, staged_path};
+use super::layout::{MANIFEST, abort_marker, commit_marker, is_final_path, is_run_path, staged_path};
 use super::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
 use quipu_calc::run_ids::identity_of;
@@ -116,18 +116,56 @@ impl DatasetDir {
         Ok((failures, latest.manifest))
     }
 
-    /// Creates the final directories of `files` before the commit, and checks that they are on the same device as the
-    /// staged files. A foreseeable error then cannot prevent publication after the commit.
+    /// Creates the final directories of `files` before the commit, and checks that they are on the mount of the staged
+    /// files. A foreseeable error then cannot prevent publication after the commit.
     pub(crate) fn prepare_publication(&self, files: &[&DatasetFile]) -> Result<(), DatasetError> {
         if is_url(&self.root) || files.is_empty() {
             return Ok(());
         }
-        let staging = self.prepare_private_directory()?;
+        self.prepare_private_directory()?;
+        self.check_mounts(files)?;
         for (directory, path) in one_per_directory(files) {
-            let device = self.on_disk(path, |dirs, path| dirs.prepare_directory_of(path));
-            let failure = |error| DatasetError::write(&self.at(directory), error);
-            if device.map_err(failure)? != staging {
-                return Err(failure(io::ErrorKind::CrossesDevices.into()));
+            let prepared = self.on_disk(path, |dirs, path| dirs.prepare_directory_of(path));
+            prepared.map_err(|error| DatasetError::write(&self.at(directory), error))?;
+        }
+        Ok(())
+    }
+
+    /// Checks before the commit that the files which `new` drops from `old` can be removed. Otherwise other programs
+    /// would read old and new rows together.
+    pub(crate) fn check_removal(&self, old: &Manifest, new: &Manifest) -> Result<(), DatasetError> {
+        if is_url(&self.root) {
+            return Ok(());
+        }
+        let kept: HashSet<&str> = new.paths().collect();
+        let replaced =
+            Vec::from_iter(old.files().filter(|file| !kept.contains(&*file.path) && is_run_path(&file.path)));
+        // A worker has proved only that the mount of `_quipu/` is shared.
+        if self.is_confined() {
+            self.check_mounts(&replaced)?;
+        }
+        for DatasetFile { path, .. } in replaced {
+            // A concurrent overwrite may have removed the file, which NFS can report as a stale handle.
+            if let Err(error) = self.on_disk(path, |dirs, path| dirs.check_removable(path))
+                && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle)
+            {
+                let reason = format!("{error}; this old file cannot be removed, so nothing was committed");
+                return Err(DatasetError::write(&self.at(path), io::Error::new(error.kind(), reason)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the directory of one of `files` is on another mount than `_quipu/`.
+    fn check_mounts(&self, files: &[&DatasetFile]) -> Result<(), DatasetError> {
+        let failure = |path, error| DatasetError::write(&self.at(directory_of(path)), error);
+        let mount =
+            |path| self.on_disk(path, |dirs, path| dirs.mount_above(path)).map_err(|error| failure(path, error));
+        let staging = mount(MANIFEST)?;
+        for path in one_per_directory(files).into_values() {
+            if mount(path)? != staging {
+                let reason = "it is on another mount than the dataset's `_quipu/`, so nothing was committed";
+                return Err(failure(path, io::Error::new(io::ErrorKind::CrossesDevices, reason)));
             }
         }
         Ok(())

@@ -333,6 +333,9 @@ impl DatasetWriter {
             if tries == 0 {
                 self.prepare(&inventory, &seen.manifest, nearby)?;
             }
+            if self.mode.replaces_rows() {
+                self.dir.check_removal(&seen.manifest, &new)?;
+            }
             new.abort(&marked_runs(&inventory.private));
             if self.mode.replaces_rows() && new.excess_replaced() > 0 {
                 let published = self.dir.list(Selection::Published).map_err(|error| self.in_doubt(error))?;

@@ -1,5 +1,6 @@
 //! Identifies the mount that holds an open directory, from `/proc/self/mountinfo`.
 
+use crate::files::MountId;
 use quipu_spec::storage::Mount;
 use std::ffi::c_ulong;
 use std::fs::{self, File};
@@ -50,11 +51,10 @@ pub(super) fn mount_of(directory: &File, path: &Path) -> io::Result<Mount> {
     let file_system = nix::sys::statvfs::fstatvfs(directory)?.filesystem_id();
     let described = || {
         let descriptor = directory.as_raw_fd();
-        let facts = fs::read_to_string(format!("/proc/self/fdinfo/{descriptor}")).ok()?;
-        let id = facts.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
+        let id = MountId::new(directory).ok()?.number?;
         let table = fs::read("/proc/self/mountinfo").ok()?;
         let resolved = fs::read_link(format!("/proc/self/fd/{descriptor}")).ok()?;
-        Some(describe(&find_line(&String::from_utf8_lossy(&table), id)?, file_system, path, &resolved))
+        Some(describe(&find_line(&String::from_utf8_lossy(&table), &id)?, file_system, path, &resolved))
     };
     let unlisted = || Mount { point: "/".into(), source: format!("{file_system:x}"), is_network: false };
     Ok(described().unwrap_or_else(unlisted))
