@@ -8,7 +8,7 @@ use crate::commit;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
 use quipu_calc::program::{ProgramInput, ProgramOutput};
 use quipu_calc::table::dataset::PartSlices;
-use quipu_dataset::SharedStorage;
+use quipu_dataset::{SharedStorage, listings};
 use quipu_node::files::SharedDirs;
 use quipu_node::probe::ProbedStorage;
 use quipu_spec::error::Code;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 pub(crate) fn probed(storage: &SharedStorage) -> ProbedStorage {
     let (inputs, outputs) = (storage.folders.clone(), storage.output_folders.clone());
-    ProbedStorage { inputs, outputs, stores: Arc::clone(&storage.stores), checks_urls: true }
+    ProbedStorage { inputs, outputs, stores: Arc::clone(&storage.stores), checks_urls: true, list: listings }
 }
 
 /// Runs an attempt. Its result is accepted only if the output directory is on the storage that the lease names, both

@@ -13,7 +13,9 @@ use quipu_master_store::reads::Reads;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::verify::{Compacted, StoreReport, compact, stats, verify};
 use quipu_master_store::{Layout, Opened, StoreError};
+use quipu_net::spec_json::SpecJson;
 use quipu_node::config::Overrides;
+use quipu_spec::job::JobSpec;
 use serde::Serialize;
 use std::fs::File;
 use std::io::{self, Write};
@@ -186,6 +188,15 @@ impl StoreCommand {
                 let mut lines = transferred(done.transferred, &Layout::new(&data_dir).data_dir);
                 lines.push(("last write", time_text(done.last_write_ms)));
                 print(format, &done, lines)?;
+                if !done.unfinished_writes.is_empty() {
+                    let jobs = done.unfinished_writes.iter().map(|own| format!("{} ({})", own.id, own.dataset));
+                    context.ui.alert(&format!(
+                        "these jobs will write datasets, even if they were cancelled after the backup, and an overwrite \
+                         replaces newer rows: {}; to prevent that, start the master without workers and use `quipu job \
+                         cancel ID`",
+                        sanitise(&Vec::from_iter(jobs).join(", "))
+                    ));
+                }
                 if !done.valid_tokens.is_empty() {
                     let tokens: Vec<_> =
                         done.valid_tokens.iter().map(|own| format!("{} ({})", own.id, own.name)).collect();
@@ -208,6 +219,14 @@ struct Imported {
     transferred: Transferred,
     last_write_ms: u64,
     valid_tokens: Vec<RestoredToken>,
+    unfinished_writes: Vec<RestoredWrite>,
+}
+
+/// An unfinished job whose workers commit to a dataset.
+#[derive(Serialize)]
+struct RestoredWrite {
+    id: u64,
+    dataset: String,
 }
 
 #[derive(Serialize)]
@@ -227,7 +246,17 @@ impl Imported {
             .map(|(id, token)| (id, token.name))
             .chain(worker_tokens.map(|(id, _)| (id, "join token".into())));
         let valid_tokens = named.map(|(id, name)| RestoredToken { id: id.0, name }).collect();
-        Ok(Self { transferred, last_write_ms: store.head().last_ms, valid_tokens })
+        let (mut unfinished, mut unfinished_writes) = (Vec::new(), Vec::new());
+        store.jobs(&mut |job, record| {
+            unfinished.extend((!record.state.is_final()).then_some(job));
+            true
+        })?;
+        for job in unfinished {
+            let spec = store.spec(job)?.and_then(|json| JobSpec::from_json(&json).ok());
+            let sink = spec.filter(JobSpec::worker_commits).and_then(|spec| spec.sink);
+            unfinished_writes.extend(sink.map(|sink| RestoredWrite { id: job.0, dataset: sink.folder }));
+        }
+        Ok(Self { transferred, last_write_ms: store.head().last_ms, valid_tokens, unfinished_writes })
     }
 }
 

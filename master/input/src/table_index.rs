@@ -58,8 +58,10 @@ impl TableLocation {
 
 /// Converts a failure to open a shared file into a service error.
 pub fn shared_file_error(error: &SharedFileError) -> ServiceError {
-    let code = if error.is_refusal() { Code::SharedPathsOff } else { Code::UnreadableTable };
-    ServiceError::new(code, error.to_string())
+    if error.is_refusal() {
+        return ServiceError::new(Code::SharedPathsOff, error.to_string());
+    }
+    ServiceError::new(Code::UnreadableTable, format!("on the master: {error}"))
 }
 
 fn table_error(name: &str, error: &TableError) -> ServiceError {

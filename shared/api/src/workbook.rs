@@ -83,6 +83,8 @@ pub struct WorkbookTables {
     pub lookups: BTreeMap<String, LookupTable>,
     /// Inline tables, each with its lookup's name (`None` for the input) and its schema.
     pub texts: Vec<(Option<String>, TableSchema, String)>,
+    /// The directories, patterns and lookup files that a master has opened, and that workers must confirm.
+    pub listed: Vec<String>,
     /// Warnings about the tables that were opened by path.
     pub warnings: Vec<String>,
 }

@@ -30,7 +30,7 @@ pub use quipu_calc::table::columnar::Codec;
 pub use quipu_node::config::{Config, LimitsConfig};
 pub use read::{
     ColumnStatistics, Dialect, LocalTable, OpenDataset, Quote, ReadOptions, TableUse, TextEncoding, UnfinishedCopy,
-    format_of_extension, names_files, open, open_within, words_of,
+    format_of_extension, listings, names_files, open, open_within, words_of,
 };
 pub use storage::SharedStorage;
 pub use temporary::{memory_file, scratch_file, temporary_table, write_table};

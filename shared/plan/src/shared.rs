@@ -8,18 +8,22 @@ use quipu_calc::lookup::LOOKUPS_MAX;
 use quipu_calc::lower::{no_input, no_lookup_table, no_schema};
 use quipu_calc::program::CompileError;
 use quipu_calc::totals::{bound_total, has_earlier_pass};
-use quipu_dataset::{Cancel, SharedStorage};
+use quipu_dataset::{Cancel, SharedStorage, listings};
 use quipu_node::config::{Config, LimitsConfig};
 use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectStores, SharedUrls};
-use quipu_spec::error::{Code, ServiceError};
+use quipu_spec::error::{Code, ErrorKind, ServiceError};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{JobKind, JobSpec};
 use quipu_spec::query::JobSources;
+use quipu_spec::storage::Listings;
+use std::path::Path;
 use std::sync::Arc;
 
 /// The memory that a master may use to check that the first block of a job's table has matches in the job's lookups.
 const PROBE_BYTES_MAX: u64 = 128 << 20;
+/// The maximum number of a job's paths that workers confirm. It bounds the size of a probe and of its answer.
+const LISTINGS_MAX: usize = 64;
 
 /// The directories and URLs that the jobs of a namespace may read in place.
 #[derive(Clone)]
@@ -42,6 +46,28 @@ impl TableAccess {
             stores: Arc::new(self.stores.reading_only(self.urls.clone())),
         }
     }
+
+    /// Lists `paths` for workers to confirm. Returns nothing in an embedded cluster, which has only one view. Blocks.
+    pub fn listings(&self, paths: impl Iterator<Item = String>) -> Listings {
+        if self.dirs == SharedDirs::Any {
+            return Listings::new();
+        }
+        listings(&self.dirs, paths.take(LISTINGS_MAX).collect())
+    }
+
+    /// Returns whether a path of a job's input is more than one file, whose version workers check anyway.
+    pub(crate) fn is_listed(&self, path: &Path) -> bool {
+        !self.dirs.metadata(path).is_ok_and(|found| found.is_file())
+    }
+}
+
+/// Names the master in the error for a missing table, which the client and the workers may well have.
+pub(crate) fn on_master(error: PlanError) -> ServiceError {
+    let mut error = ServiceError::from(error);
+    if error.kind == ErrorKind::NotFound {
+        error.message.insert_str(0, "on the master: ");
+    }
+    error
 }
 
 /// Validates a job whose tables are still unresolved in `spec.sources`, without accessing the tables.
@@ -112,7 +138,10 @@ pub fn resolve_shared(spec: &mut JobSpec, access: &TableAccess) -> Result<Vec<St
         cancel: Cancel::default(),
         observer: warnings.clone(),
     };
-    let tables = opener.resolve(&mut resolved, &sources, &ResolveHints::default())?;
+    let tables = opener.resolve(&mut resolved, &sources, &ResolveHints::default()).map_err(on_master)?;
+    let listed = sources.table.iter().flat_map(|table| table.paths.iter().rev()).filter(|path| access.is_listed(path));
+    let listed = sources.lookups.values().flat_map(|table| &table.paths).chain(listed);
+    resolved.listings = access.listings(listed.map(|path| path.to_string_lossy().into_owned()));
     for (name, lookup) in &mut resolved.lookups {
         if let Some(table) = tables.lookups.get(name) {
             let schema = lookup.table.schema.clone();

@@ -1,5 +1,6 @@
 //! Opens the tables of a workbook. They are opened once for all of its passes.
 
+use crate::shared::on_master;
 use crate::{CollectedWarnings, PlanError, TableAccess, TableOpener, fit_empty_workbook_columns, stored_warnings};
 use quipu_api::workbook::WorkbookTables;
 use quipu_calc::ordering::has_operator;
@@ -7,7 +8,7 @@ use quipu_calc::syntax::unquoted;
 use quipu_calc::table::ColumnRole;
 use quipu_dataset::{Cancel, TableUse};
 use quipu_node::objects::is_url;
-use quipu_spec::error::{Code, ServiceError};
+use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::query::TableSource;
 use quipu_workbook::{BookTable, Workbook};
@@ -45,11 +46,13 @@ pub fn open_shared_tables(book: &mut Workbook, tables: &mut WorkbookTables, acce
         let schemas = &tables.schemas;
         let is_given = name.as_ref().map_or(schemas.input.is_some(), |name| schemas.lookups.contains_key(name));
         let is_shared = |path: &String| path.starts_with('/') || (table.options.shared && is_url(path));
-        if !is_given
-            && table.paths.iter().any(is_shared)
-            && let Err(error) = open_table(&opener, book, name, &table, tables)
-        {
-            let error = ServiceError::from(error);
+        if is_given || !table.paths.iter().any(is_shared) {
+            continue;
+        }
+        let paths = table.paths.iter().take(access.limits.table_files_max);
+        tables.listed.extend(paths.filter(|path| name.is_some() || access.is_listed(path.as_ref())).cloned());
+        if let Err(error) = open_table(&opener, book, name, &table, tables) {
+            let error = on_master(error);
             book.refuse(&table.at, error.known_code().unwrap_or(Code::UnreadableTable), error.message);
         }
     }

@@ -37,6 +37,7 @@ pub use uncertainty::{
 use crate::dataset::{DatasetCommit, DatasetRead, DatasetSink};
 use crate::lookup::JobLookup;
 use crate::query::JobSources;
+use crate::storage::Listings;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -138,6 +139,11 @@ pub struct JobSpec {
     /// Tables that the master resolves when the job starts. Until then, the job has no schema and no files for them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sources: Option<Box<JobSources>>,
+    /// What the master found when it resolved the job's tables. A master takes only the paths from a request, and omits
+    /// the field from responses.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "openapi", schema(ignore, value_type = Object))]
+    pub listings: Listings,
     /// Where workers write the rows, if these are not the job's result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sink: Option<DatasetSink>,
@@ -231,6 +237,7 @@ impl JobSpec {
             drop: Vec::new(),
             rename: BTreeMap::new(),
             sources: None,
+            listings: Listings::new(),
             sink: None,
             commit: None,
             output_read: None,

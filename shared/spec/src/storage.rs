@@ -4,6 +4,7 @@
 use crate::dataset::{PartLocation, PinnedObject};
 use crate::job::{FileVersion, JobKind, JobSpec, TableInput};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// Maximum number of a dataset's files that a worker opens before its first shard. Shards check the others on reading.
@@ -20,6 +21,8 @@ pub const ACCEPT_FILE: &str = "_quipu/accept-storage";
 pub struct StorageNeeds {
     /// A sample of the files and objects that the job reads in place.
     pub inputs: Vec<PinnedInput>,
+    /// The master's listings that workers must confirm.
+    pub listings: Listings,
     /// The directory or URL of the dataset that the job writes, with a trailing slash.
     pub output: Option<String>,
 }
@@ -42,7 +45,11 @@ impl StorageNeeds {
             }
             _ => Vec::new(),
         };
-        Self { inputs, output: spec.sink.as_ref().map(|sink| normalized_dir(&sink.folder)) }
+        Self {
+            inputs,
+            listings: spec.listings.clone(),
+            output: spec.sink.as_ref().map(|sink| normalized_dir(&sink.folder)),
+        }
     }
 }
 
@@ -86,6 +93,22 @@ impl PinnedInput {
             Self::Object(object) => &object.url,
         }
     }
+}
+
+/// What a node finds at the paths of directories, patterns and lookup files. Paths that it cannot read are left out.
+pub type Listings = BTreeMap<String, ListingDigest>;
+
+/// A digest of the names of the files that a directory or pattern selects, or of the content of one file. It ignores
+/// modification times, so that copies have the same `groups`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListingDigest {
+    /// The number of files and their digest, grouped by a hash of their directory. A change in one directory then does
+    /// not hide a difference in another.
+    pub groups: BTreeMap<u8, (u32, u64)>,
+    /// A digest of the mounts that hold the files.
+    pub mounts: u64,
+    /// Whether one of those mounts is a network file system.
+    pub is_network: bool,
 }
 
 /// The file system or object store that a node reaches under a path.
@@ -152,6 +175,8 @@ pub enum ProbeRequest {
         /// Whether to remove the [`ACCEPT_FILE`] too.
         is_accepted: bool,
     },
+    /// Compute the [`Listings`] of these paths.
+    List(Vec<String>),
 }
 
 /// The answer to the [`ProbeRequest`] of the same name.
@@ -163,6 +188,8 @@ pub enum ProbeAnswer {
     Mark(Result<(u32, Mount), StorageProblem>),
     /// The marker files, mount and datasets that the node has found.
     Look(Result<ProbeFindings, StorageProblem>),
+    /// The listings of the paths that the node can read.
+    List(Listings),
 }
 
 /// What one node finds at the path of a dataset.
@@ -228,6 +255,8 @@ pub enum StorageProblem {
     Replaced,
     /// Only this worker has answered, and nothing shows that its storage is shared with other nodes.
     Unconfirmed,
+    /// The worker finds other files at the path than the master did when it resolved the job's tables.
+    OtherListing,
 }
 
 impl fmt::Display for StorageProblem {
@@ -247,6 +276,7 @@ impl fmt::Display for StorageProblem {
                 f.write_str("it is not the storage that earlier jobs wrote to, and no second node confirms it")
             }
             Self::Unconfirmed => f.write_str("no second node confirms that its storage is the shared one"),
+            Self::OtherListing => f.write_str("the master found other data there when it planned the job"),
         }
     }
 }

@@ -27,7 +27,10 @@ struct LookupFile {
 impl LookupFile {
     fn open(&self) -> Result<File, ServiceError> {
         let dirs = self.dir.clone().map_or(SharedDirs::Any, |dir| SharedDirs::Below(vec![dir]));
-        dirs.open(None, &self.path).map_err(|error| shared_file_error(&error))
+        dirs.open(None, &self.path).map_err(|error| match self.dir {
+            Some(_) => shared_file_error(&error),
+            None => ServiceError::new(Code::UnreadableTable, error.to_string()),
+        })
     }
 }
 

@@ -121,7 +121,10 @@ impl JobOpener {
             self.bind_totals(&mut spec, totals, limits)?;
         }
         let (admitted, totals) = match TotalsPass::next(&spec, limits)? {
-            Some(pass) => (None, Some(self.job_of_pass(pass, &record)?)),
+            Some(mut pass) => {
+                pass.job.listings.clone_from(&spec.listings);
+                (None, Some(self.job_of_pass(pass, &record)?))
+            }
             None => (Some(admission.admit(&spec)?), None),
         };
         let step = Command::Plan(Box::new(PlanStep { job, epoch, spec: to_json(&spec)?.into(), totals }));

@@ -1,6 +1,6 @@
 //! Turns a request for a new job into the command that accepts it.
 
-use crate::errors::repeated_sink;
+use crate::errors::{repeated_sink, store_error};
 use crate::jobs::admission::AdmittedJob;
 use crate::jobs::lookups::LookupFiles;
 use crate::jobs::opening::JobOpener;
@@ -17,6 +17,7 @@ use quipu_master_store::command::{Command, NewJob};
 use quipu_master_store::index::Opener;
 use quipu_master_store::keys::{KeyOwner, scoped_key};
 use quipu_master_store::memory::HeldKind;
+use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{JobFacts, RecheckRecord};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::spec_json::SpecJson;
@@ -59,6 +60,16 @@ impl JobOpener {
         origin: JobOrigin,
     ) -> Result<(Command, CheckedJob), ServiceError> {
         let admission = self.admission.get();
+        let listings = std::mem::take(&mut request.spec.listings);
+        match origin {
+            JobOrigin::Retry(_) => request.spec.listings = listings,
+            // The pass of a workbook names the paths that this master has opened. An older master could not read them.
+            JobOrigin::Client if !listings.is_empty() && self.store.check_planning().is_ok() => {
+                let access = admission.table_access(&request.spec.queue.namespace);
+                request.spec.listings = access.listings(listings.into_keys());
+            }
+            _ => {}
+        }
         match (origin, &mut request.spec.sources) {
             (JobOrigin::Retry(_) | JobOrigin::Schedule { .. }, Some(sources)) => sources.is_resolved = false,
             (JobOrigin::Recheck { .. }, sources) => *sources = None,
@@ -75,8 +86,8 @@ impl JobOpener {
                 // Only a retry may keep the identity of the dataset write. Otherwise a new job that copies an earlier
                 // spec would count as a duplicate, and commit no rows.
                 let kept = (is_retry && !sink.run.is_empty()).then(|| identity_of(&sink.run).to_owned());
-                let key_identity =
-                    request.idempotency_key.as_ref().map(|key| identity_of_key(&request.spec.queue.namespace, key));
+                let key = self.key_of_due_run(origin)?.or_else(|| request.idempotency_key.clone());
+                let key_identity = key.as_ref().map(|key| identity_of_key(&request.spec.queue.namespace, key));
                 // In an embedded cluster, the process holds a lock under the run id that it has chosen, so that id must
                 // not change.
                 let is_claimed = admission.dirs == SharedDirs::Any
@@ -140,6 +151,15 @@ impl JobOpener {
             new.spec = Bytes::new();
         }
         Ok((Command::Submit(Box::new(new)), checked))
+    }
+
+    /// Returns the key under which a due run of a schedule writes its dataset. A master that is restored from
+    /// a backup derives the same key. A client cannot choose it, because it contains spaces.
+    fn key_of_due_run(&self, origin: JobOrigin) -> Result<Option<String>, ServiceError> {
+        let JobOrigin::Schedule { schedule, due_ms: Some(due_ms) } = origin else { return Ok(None) };
+        // The creation time distinguishes the schedules of two clusters that write to one dataset.
+        let record = self.store.schedule(schedule).map_err(store_error)?;
+        Ok(record.map(|record| format!("schedule {schedule} {} {due_ms}", record.created_at_ms)))
     }
 
     /// Reserves memory for the namespace's functions that [`Self::submission`] will copy into a job. Hold the charge
@@ -260,12 +280,13 @@ pub(super) fn new_job(
 fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32], ServiceError> {
     if !spec.reads_shared_file()
         && !spec.worker_commits()
+        && spec.listings.is_empty()
         && !spec.exact_quantiles
         && spec.symbols.definitions.len() == defined
     {
         return Ok(*blake3::hash(json).as_bytes());
     }
-    let mut written = JobSpec { exact_quantiles: false, ..spec.clone() };
+    let mut written = JobSpec { exact_quantiles: false, listings: Default::default(), ..spec.clone() };
     if let JobKind::Map { input, .. } = &mut written.kind {
         input.shared_files_mut().into_iter().for_each(|(_, version)| *version = None);
     }

@@ -65,8 +65,8 @@ impl MasterService {
         let opener = self.opener.clone();
         let count = requests.len();
         let parts = requests.iter().map(|request| parts(&request.spec)).sum::<usize>();
-        let reads_files =
-            requests.iter().any(|request| request.spec.reads_shared_file() || request.spec.is_unresolved());
+        let reads = |spec: &JobSpec| spec.reads_shared_file() || spec.is_unresolved() || !spec.listings.is_empty();
+        let reads_files = requests.iter().any(|request| reads(&request.spec));
         // The functions of a namespace may be far larger than the specs that call them.
         let library = Arc::clone(&self.admission().library);
         let has_functions = requests.iter().any(|request| library.has_own(&request.spec.queue.namespace));

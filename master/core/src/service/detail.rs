@@ -44,6 +44,7 @@ impl MasterService {
 
     pub(super) fn detail_of(&self, view: &JobView) -> Result<JobDetail, ServiceError> {
         let mut spec = self.spec(view.id)?;
+        spec.listings.clear();
         let (program, mut warnings) = self.review(&spec);
         let form = program.as_ref().and_then(describe_formula);
         warnings.extend(estimate_warnings(&view.estimates));

@@ -136,6 +136,7 @@ fn check(service: &MasterService, id: Option<ScheduleId>, spec: &ScheduleSpec) -
         .map_err(|cause| ServiceError::new(Code::BadCron, cause.to_string()))?;
     let mut spec = spec.clone();
     apply_quantile_default(&mut spec.job);
+    spec.job.listings.clear();
     spec.job.sources.iter_mut().for_each(|sources| sources.is_resolved = false);
     check_job(&service.opener, &spec.job)?;
     check_earlier(&service.opener, id, &spec)?;

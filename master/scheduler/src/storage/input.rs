@@ -4,10 +4,11 @@
 //! worker is at fault. Otherwise the job fails, and no worker is blamed.
 
 use super::context::{ANSWER_TIMEOUT_MS, CheckFailure, CheckId, ProbeContext, ProbedNode, Verdicts};
+use super::listing::ListingVote;
 use crate::types::Millis;
 use quipu_spec::error::Code;
 use quipu_spec::ids::WorkerId;
-use quipu_spec::storage::{PinnedInput, ProbeRequest, StorageProblem};
+use quipu_spec::storage::{Listings, PinnedInput, ProbeRequest, StorageProblem};
 use std::collections::BTreeMap;
 
 /// Maximum number of inputs that are checked because a shard could not read them, in addition to the sampled inputs.
@@ -16,7 +17,10 @@ const SUSPECTS_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) struct InputCheck {
     id: CheckId,
+    pub path: String,
     sample: Vec<PinnedInput>,
+    /// The vote on the master's listings, until it is won. No worker passes before that.
+    pub vote: Option<Box<ListingVote>>,
     /// The inputs that some worker could not read, latest first.
     suspects: Vec<PinnedInput>,
     /// The nodes that have not answered their probe yet, and when it was sent.
@@ -32,17 +36,15 @@ fn may_be_change(problem: &StorageProblem) -> bool {
 }
 
 impl InputCheck {
-    pub(super) fn start(id: CheckId, sample: Vec<PinnedInput>, context: &mut ProbeContext) -> Self {
+    pub(super) fn start(id: CheckId, sample: Vec<PinnedInput>, listings: Listings, context: &mut ProbeContext) -> Self {
+        let path = sample.first().map(|input| input.path().to_owned()).or_else(|| listings.keys().next().cloned());
+        let vote = (!listings.is_empty()).then(|| Box::new(ListingVote::new(context.probe_id(id, 0), listings)));
         let (suspects, asked, error, verdicts) = Default::default();
-        let mut check = Self { id, sample, suspects, asked, error, verdicts };
+        let mut check = Self { id, path: path.unwrap_or_default(), sample, vote, suspects, asked, error, verdicts };
         for worker in Vec::from_iter(context.workers.keys().copied()) {
             check.ask(worker, context);
         }
         check
-    }
-
-    pub(super) fn path(&self) -> &str {
-        self.sample.first().map_or("", PinnedInput::path)
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -66,7 +68,32 @@ impl InputCheck {
 
     pub(super) fn forget(&mut self, worker: WorkerId, context: &mut ProbeContext) {
         self.asked.remove(&ProbedNode::Worker(worker));
+        self.vote.iter_mut().for_each(|vote| vote.forget(worker));
         self.verdicts.forget(worker, context);
+    }
+
+    /// Handles a worker that has the pinned inputs.
+    fn pass(&mut self, worker: WorkerId, context: &mut ProbeContext) {
+        let Some(vote) = &mut self.vote else { return self.verdicts.pass(worker, None, context) };
+        vote.add(worker, context);
+        if self.verdicts.faults.get(&worker).is_some_and(|fault| fault.problem != StorageProblem::OtherListing) {
+            self.verdicts.forget(worker, context);
+        }
+    }
+
+    pub(super) fn listed(&mut self, from: ProbedNode, found: Listings, context: &mut ProbeContext) {
+        let Some(vote) = &mut self.vote else { return };
+        for (worker, finding) in vote.answered(from, found, context) {
+            self.verdicts.fail(worker, finding, context);
+        }
+        self.count_votes(context);
+    }
+
+    /// Ends the vote if it is won. Outvoted workers pass too, because they read only the files that the master chose.
+    fn count_votes(&mut self, context: &mut ProbeContext) {
+        if let Some(vote) = self.vote.take_if(|vote| vote.is_won(self.asked.len(), context.now)) {
+            vote.waiting.iter().for_each(|worker| self.verdicts.pass(*worker, None, context));
+        }
     }
 
     /// Handles the answer to a probe, or an input fault that an attempt reported. A late answer is harmless, because
@@ -79,7 +106,8 @@ impl InputCheck {
     ) {
         self.asked.remove(&from);
         let ProbedNode::Worker(worker) = from else { return self.master_answered(fault, context) };
-        let Some((input, problem)) = fault else { return self.verdicts.pass(worker, None, context) };
+        let Some((input, problem)) = fault else { return self.pass(worker, context) };
+        self.vote.iter_mut().for_each(|vote| vote.forget(worker));
         let mut finding = CheckFailure::new(input.path(), problem);
         let asks_master = may_be_change(&finding.problem);
         finding.is_shown = !asks_master || self.verdicts.faults.get(&worker) == Some(&finding);
@@ -123,9 +151,11 @@ impl InputCheck {
         for node in Vec::from_iter(overdue) {
             self.asked.remove(&node);
             if let ProbedNode::Worker(worker) = node {
-                self.verdicts.fail(worker, CheckFailure::silent(self.path()), context);
+                self.verdicts.fail(worker, CheckFailure::silent(&self.path), context);
             }
         }
+        self.count_votes(context);
+        self.vote.iter_mut().for_each(|vote| vote.tick(context));
         if self.verdicts.take_retry(context) {
             for worker in Vec::from_iter(self.verdicts.faults.keys().copied()) {
                 self.ask(worker, context);

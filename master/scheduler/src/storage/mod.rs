@@ -11,6 +11,7 @@
 mod context;
 mod history;
 mod input;
+mod listing;
 mod output;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ pub use context::{ProbedNode, StorageEffect};
 use crate::types::{Millis, SchedulerEvent};
 use context::{CheckFailure, CheckId, ProbeContext, Verdicts};
 use input::InputCheck;
+use listing::ListingVote;
 use output::OutputCheck;
 use quipu_spec::error::Code;
 use quipu_spec::ids::{JobId, NodeId, WorkerId};
@@ -109,7 +111,7 @@ impl Check {
 
     fn path(&self) -> &str {
         match self {
-            Self::Input(check) => check.path(),
+            Self::Input(check) => &check.path,
             Self::Output(check) => &check.path,
         }
     }
@@ -214,15 +216,16 @@ impl StorageChecks {
         }
     }
 
-    fn start_job(&mut self, job: JobId, StorageNeeds { inputs, output }: StorageNeeds) {
+    fn start_job(&mut self, job: JobId, StorageNeeds { inputs, listings, output }: StorageNeeds) {
         self.forget_job(job);
-        if inputs.is_empty() && output.is_none() {
+        let reads = !inputs.is_empty() || !listings.is_empty();
+        if !reads && output.is_none() {
             return;
         }
         self.context.schedule(SchedulerEvent::JobRestricted { job });
         let owner = CheckOwner::Job(job);
-        let input = (!inputs.is_empty())
-            .then(|| self.add(owner, |id, context| Check::Input(InputCheck::start(id, inputs, context))));
+        let input = reads
+            .then(|| self.add(owner, |id, context| Check::Input(InputCheck::start(id, inputs, listings, context))));
         let output =
             output.map(|dir| self.add(owner, |id, context| Check::Output(OutputCheck::start(id, dir, context))));
         self.jobs.insert(job, CheckedJob { input, output, ..CheckedJob::default() });
@@ -262,8 +265,9 @@ impl StorageChecks {
     fn watch(&mut self, id: CheckId) {
         let Some((owner, check)) = self.checks.get_mut(&id) else { return };
         *owner = CheckOwner::Watch { until: self.context.now + WATCH_MS };
-        if let Check::Output(check) = check {
-            check.job_ended(&mut self.context);
+        match check {
+            Check::Input(check) => check.vote = None,
+            Check::Output(check) => check.job_ended(&mut self.context),
         }
         let (path, is_idle) = (check.path().to_owned(), check.is_idle());
         let watches = self.checks.iter().rev().filter(|(_, (owner, _))| matches!(owner, CheckOwner::Watch { .. }));
@@ -287,6 +291,7 @@ impl StorageChecks {
         }
         self.change(self.context.check_of(probe), |check, context| match (check, answer) {
             (Check::Input(check), ProbeAnswer::Read(fault)) => check.answered(from, fault, context),
+            (Check::Input(check), ProbeAnswer::List(found)) => check.listed(from, found, context),
             (Check::Output(check), answer) => check.answered(from, probe, answer, context),
             (Check::Input(_), _) => {}
         });
@@ -303,7 +308,8 @@ impl StorageChecks {
             (StorageFault::Input(..), Some(input)) => Some(input),
             // The job has no input check any more, but a later stage reads the input again to recompute lost runs.
             (StorageFault::Input(input, _), None) => {
-                let start = |id, context: &mut _| Check::Input(InputCheck::start(id, vec![input.clone()], context));
+                let start =
+                    |id, context: &mut _| Check::Input(InputCheck::start(id, vec![input.clone()], [].into(), context));
                 let id = self.add(CheckOwner::Job(job), start);
                 self.jobs.entry(job).and_modify(|state| state.input = Some(id));
                 Some(id)
@@ -390,12 +396,18 @@ impl StorageChecks {
         faults
     }
 
+    fn vote_of(&self, job: JobId) -> Option<&ListingVote> {
+        let (_, Check::Input(check)) = self.checks.get(&self.jobs.get(&job)?.input?)? else { return None };
+        check.vote.as_deref()
+    }
+
     /// Returns the error that fails a job, if faults have left it without a usable worker for too long.
     fn blocked_error(&mut self, job: JobId) -> Option<(Code, String)> {
         let (state, now) = (self.jobs.get(&job)?, self.context.now);
         let faults = if state.admitted.is_empty() { self.faults_of(state) } else { BTreeMap::new() };
+        let is_voting = self.vote_of(job).is_some_and(|vote| vote.is_pending(now));
         // An unresponsive worker does not start the timeout: the job waits as it would if no worker were connected.
-        let is_blocked = !state.is_paused && faults.values().any(|finding| !finding.is_silent);
+        let is_blocked = !state.is_paused && !is_voting && faults.values().any(|finding| !finding.is_silent);
         let since = is_blocked.then(|| state.blocked_since.unwrap_or(now));
         let (code, is_final) = self.code_of(state, &faults);
         // A stage has its own storage checks only if it cleans up after its job. It does not fail for unavailable
@@ -434,6 +446,9 @@ impl StorageChecks {
             parts.push(format!(
                 "if the storage was changed on purpose, create {path:.300}{ACCEPT_FILE} on the right one"
             ));
+        }
+        if self.vote_of(job).is_some() {
+            parts.push("the master listed the job's files, so check its mounts too, then use `quipu job retry`".into());
         }
         format!("no worker can run job {}: {}", job.owner(), parts.join("; "))
     }

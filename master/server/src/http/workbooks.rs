@@ -91,9 +91,10 @@ pub(super) async fn run(
     let spec_bytes: usize = plan.passes.iter().map(|pass| pass.spec_bytes).sum();
     let bytes = cell_bytes * (plan.passes.len() + 1) + 2 * spec_bytes;
     let memory = budget(api, Some(&caller)).charge(bytes as u64).map_err(no_memory)?;
+    let listed = tables.listed.clone();
     let run = WorkbookRun::start(Arc::clone(&api.service), namespace, &plan, tables).await?;
     let (events, mut receiver) = mpsc::channel(1);
-    let mut runner = ReportedPasses { api: Arc::clone(api), caller, key, events, totals: AtomicUsize::new(0) };
+    let mut runner = ReportedPasses { api: Arc::clone(api), caller, key, listed, events, totals: AtomicUsize::new(0) };
     let work = async move {
         let _memory = memory;
         let passes = plan.passes.clone();
@@ -116,6 +117,8 @@ struct ReportedPasses {
     api: Arc<Api>,
     caller: Caller,
     key: Option<String>,
+    /// The paths that workers must confirm.
+    listed: Vec<String>,
     events: mpsc::Sender<WorkbookEvent>,
     /// The number of jobs that have computed totals.
     totals: AtomicUsize,
@@ -129,7 +132,8 @@ impl ReportedPasses {
 
     /// Runs a job of a pass to its end. `suffix` distinguishes its idempotency key from those of the request's other
     /// jobs.
-    async fn follow(&self, pass: &BookPass, spec: JobSpec, suffix: String) -> Result<JobId, ServiceError> {
+    async fn follow(&self, pass: &BookPass, mut spec: JobSpec, suffix: String) -> Result<JobId, ServiceError> {
+        spec.listings = self.listed.iter().map(|path| (path.clone(), Default::default())).collect();
         let service = &self.api.service;
         let idempotency_key = self.key.as_ref().map(|key| format!("{key}-{suffix}"));
         let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: self.caller.token };

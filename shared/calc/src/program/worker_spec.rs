@@ -81,6 +81,7 @@ pub(super) fn lean(spec: &JobSpec) -> JobSpec {
         drop: spec.drop.clone(),
         rename: spec.rename.clone(),
         sources: None,
+        listings: Default::default(),
         sink: None,
         commit: spec.commit,
         output_read: spec.overwritten_read(),

@@ -2,6 +2,7 @@
 
 mod copying;
 mod dialect;
+mod digest;
 mod find;
 mod frames;
 mod guesses;
@@ -24,6 +25,7 @@ mod statistics;
 mod written;
 
 pub use dialect::{Dialect, Quote, TextEncoding};
+pub use digest::listings;
 pub use find::names_files;
 pub use local::LocalTable;
 pub use options::{ReadOptions, TableUse, words_of};

@@ -14,7 +14,7 @@ use quipu_spec::job::{
 };
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable, OnMissing};
 use quipu_spec::stage::{Stage, StageRun, WindowStep};
-use quipu_spec::storage::{PinnedInput, ProbeFindings, ProbeMark, StorageContent, StorageProblem};
+use quipu_spec::storage::{ListingDigest, PinnedInput, ProbeFindings, ProbeMark, StorageContent, StorageProblem};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
@@ -263,6 +263,7 @@ fn commands() -> Vec<WorkerCommand> {
         ProbeRequest::Mark { dir: "f".into(), number: 300 },
         ProbeRequest::Look { dir: "f".into(), marks: vec![MARK], own: Some(MARK) },
         ProbeRequest::Clean { orphans: vec![300], is_accepted: true },
+        ProbeRequest::List(vec!["f".into()]),
     ];
     commands.extend(requests.map(|request| WorkerCommand::ProbeStorage { probe: ProbeId(1), request }));
     commands
@@ -308,6 +309,7 @@ fn events() -> Vec<WorkerEvent> {
     };
     let rows = Payload::Inline(Bytes::from_static(b"rows"));
     let probed = |answer| WorkerEvent::StorageProbed { probe: ProbeId(1), answer };
+    let listing = ListingDigest { groups: [(1, (2, 300))].into(), mounts: 7, is_network: true };
     let findings =
         ProbeFindings { seen: vec![MARK], mount: mount(), content: StorageContent::Dataset, is_accepted: true };
     vec![
@@ -334,6 +336,7 @@ fn events() -> Vec<WorkerEvent> {
         probed(ProbeAnswer::Read(Some((input(), StorageProblem::OtherVersion)))),
         probed(ProbeAnswer::Mark(Ok((1, mount())))),
         probed(ProbeAnswer::Look(Ok(findings))),
+        probed(ProbeAnswer::List([("f".into(), listing)].into())),
         WorkerEvent::StorageFailed { lease: LEASE, fault: StorageFault::Output(StorageProblem::Remounted) },
         WorkerEvent::FilesLost { lease: LEASE, positions: vec![4_096], reason: "gone".into() },
     ]

@@ -6,6 +6,7 @@ mod prober;
 #[cfg(test)]
 mod tests;
 
+pub use mounts::mounts_holding;
 pub use prober::Prober;
 
 use crate::files::{SharedDirs, SharedFileError};
@@ -13,7 +14,7 @@ use crate::objects::{ListScope, ObjectError, ObjectStores, ObjectUrl, bucket_mou
 use directory::OutputDirectory;
 use quipu_spec::job::FileVersion;
 use quipu_spec::storage::{
-    ACCEPT_FILE, Mount, PinnedInput, ProbeFindings, ProbeId, ProbeMark, StorageContent, StorageProblem,
+    ACCEPT_FILE, Listings, Mount, PinnedInput, ProbeFindings, ProbeId, ProbeMark, StorageContent, StorageProblem,
 };
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -44,6 +45,8 @@ pub struct ProbedStorage {
     /// Whether URLs are checked against the allowed prefixes. False on a master, which has already checked the job's
     /// URLs against the prefixes of its namespace.
     pub checks_urls: bool,
+    /// Lists paths. Patterns belong to `quipu-dataset`, which depends on this crate.
+    pub list: fn(&SharedDirs, Vec<String>) -> Listings,
 }
 
 impl ProbedStorage {

@@ -1,11 +1,12 @@
 //! Identifies the mount that holds an open directory, from `/proc/self/mountinfo`.
 
 use quipu_spec::storage::Mount;
+use std::collections::BTreeMap;
 use std::ffi::c_ulong;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The types of network file systems, which several machines can mount. Each machine reports the same mount source for
 /// them.
@@ -39,7 +40,10 @@ struct MountLine<'a> {
 }
 
 fn find_line<'a>(table: &'a str, id: &str) -> Option<MountLine<'a>> {
-    let line = table.lines().find(|line| line.split(' ').next() == Some(id))?;
+    parse_line(table.lines().find(|line| line.split(' ').next() == Some(id))?)
+}
+
+fn parse_line(line: &str) -> Option<MountLine<'_>> {
     let (head, tail) = line.split_once(" - ")?;
     let (mut head, mut tail) = (head.split(' ').skip(3), tail.split(' '));
     Some(MountLine { root: head.next()?, point: head.next()?, kind: tail.next()?, device: tail.next()? })
@@ -58,6 +62,17 @@ pub(super) fn mount_of(directory: &File, path: &Path) -> io::Result<Mount> {
     };
     let unlisted = || Mount { point: "/".into(), source: format!("{file_system:x}"), is_network: false };
     Ok(described().unwrap_or_else(unlisted))
+}
+
+/// Returns the mounts that hold these canonical paths, ordered by mount point.
+pub fn mounts_holding(paths: &[PathBuf]) -> Vec<Mount> {
+    let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let table = String::from_utf8_lossy(&table);
+    let lines = table.lines().filter_map(parse_line);
+    let all = BTreeMap::from_iter(lines.map(|line| (PathBuf::from(line.point.replace("\\040", " ")), line)));
+    let used = paths.iter().filter_map(|path| path.ancestors().find_map(|point| all.get_key_value(point)));
+    let id = |point| nix::sys::statvfs::statvfs(point).map_or(0, |facts| facts.filesystem_id());
+    BTreeMap::from_iter(used).into_iter().map(|(point, line)| describe(line, id(point), point, point)).collect()
 }
 
 /// Converts a line of the mount table to a `Mount`. `resolved` is `path` with its symbolic links resolved, since a

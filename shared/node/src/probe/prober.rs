@@ -58,6 +58,13 @@ impl Prober {
                     answer(ProbeAnswer::Look(storage.and_then(|storage| storage.look(&dir, probe, &marks, own))));
                 });
             }
+            // A large listing may be slow, so it must not make the other probes of its directory count as stuck.
+            ProbeRequest::List(paths) => self.spawn(storage, &format!("{paths:?}"), move |storage| {
+                // An empty answer would be an abstention. Without an answer, the master repeats the request.
+                if let Ok(storage) = storage {
+                    answer(ProbeAnswer::List((storage.list)(&storage.inputs, paths)));
+                }
+            }),
             ProbeRequest::Clean { orphans, is_accepted } => self.clean(storage, probe, orphans, is_accepted),
         }
     }

@@ -5,7 +5,8 @@ const PROBE: ProbeId = ProbeId(7);
 
 fn storage(root: &Path) -> ProbedStorage {
     let dirs = SharedDirs::Below(vec![root.into()]);
-    ProbedStorage { inputs: dirs.clone(), outputs: dirs, stores: Arc::default(), checks_urls: true }
+    let list = |_: &_, _| Listings::new();
+    ProbedStorage { inputs: dirs.clone(), outputs: dirs, stores: Arc::default(), checks_urls: true, list }
 }
 
 fn dir(root: &Path, path: &str) -> String {

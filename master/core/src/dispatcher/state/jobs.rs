@@ -119,7 +119,8 @@ impl DispatcherState {
         let verified_permille = self.verified_permille(entry);
         let terms = self.priority_and_pause(entry);
         entry.show_terms(terms.0, terms.1);
-        self.require_storage(entry.id, &entry.admitted.spec, entry.recheck.is_none());
+        let has_run = entry.recorded().progress.shards > 0;
+        self.require_storage(entry.id, &entry.admitted.spec, entry.recheck.is_none(), has_run);
         self.step_storage(StorageEvent::JobPaused { job: entry.id, is_paused: terms.1 });
         if serving::needs_reindex(entry) {
             self.phases.set_reindexing(entry.id, true);

@@ -136,7 +136,7 @@ impl DispatcherState {
             Ok(Some(stage)) => {
                 let (plan, spec) = (stage.plan(), Arc::clone(&stage.spec));
                 self.aborts.insert(job, stage);
-                self.require_storage(Stage::Abort.id(job), &spec, true);
+                self.require_storage(Stage::Abort.id(job), &spec, true, true);
                 self.step(SchedulerEvent::JobSubmitted { job: Stage::Abort.id(job), plan });
             }
             Ok(None) => self.abort_ended(job, AbortOutcome::Answered(Default::default())),

@@ -5,6 +5,7 @@ use super::DispatcherState;
 use crate::dispatcher::{Context, DispatcherMessage};
 use quipu_api::detail::{AttemptOutcome, StorageFaultView};
 use quipu_api::service::ServiceError;
+use quipu_dataset::listings;
 use quipu_master_store::command::Command;
 use quipu_master_store::record::MountRecord;
 use quipu_net::wire::{Lease, WorkerCommand};
@@ -43,11 +44,14 @@ impl CheckedStorage {
 
 impl DispatcherState {
     /// Restricts a job or stage to the workers that can access its shared storage. Call it before `id` is submitted to
-    /// the scheduler.
-    pub(super) fn require_storage(&mut self, id: JobId, spec: &JobSpec, writes: bool) {
+    /// the scheduler. If the job `has_run`, workers have already confirmed its listings.
+    pub(super) fn require_storage(&mut self, id: JobId, spec: &JobSpec, writes: bool, has_run: bool) {
         // An embedded worker runs in this process, so it always shares the storage.
         if !self.ctx.args.shared_files {
             let mut needs = StorageNeeds::from_spec(spec);
+            if has_run {
+                needs.listings.clear();
+            }
             if !writes {
                 needs.output = None;
             }
@@ -131,6 +135,6 @@ impl DispatcherState {
                 outputs.extend(quota.output_paths.iter().flatten().cloned());
             }
         }
-        ProbedStorage { inputs, outputs, stores: Arc::clone(&admission.stores), checks_urls: false }
+        ProbedStorage { inputs, outputs, stores: Arc::clone(&admission.stores), checks_urls: false, list: listings }
     }
 }

@@ -6,7 +6,7 @@ mod world;
 use super::{ProbedNode, StorageEvent};
 use quipu_spec::error::Code;
 use quipu_spec::ids::{JobId, WorkerId};
-use quipu_spec::storage::{StorageContent, StorageNeeds, StorageProblem};
+use quipu_spec::storage::{ListingDigest, StorageContent, StorageNeeds, StorageProblem};
 use world::{BUCKET, DIR, INPUT, SHARED, Site, World};
 
 /// The disk of a master that does not mount the output.
@@ -354,7 +354,7 @@ fn master_does_not_probe_an_unreachable_bucket_for_the_next_job() {
 /// Starts the checks of a job that has no shards and never ends, and waits for less than the age of a proof.
 fn start_writing(world: &mut World) -> JobId {
     let job = JobId(7);
-    let needs = StorageNeeds { inputs: Vec::new(), output: Some(BUCKET.into()) };
+    let needs = StorageNeeds { output: Some(BUCKET.into()), ..Default::default() };
     world.step(StorageEvent::JobStarted { job, needs });
     world.pass(500);
     job
@@ -418,4 +418,35 @@ fn rewriting_lost_files_needs_a_second_node_to_confirm_the_bucket() {
     world.pass(5_000);
     assert_eq!(world.checks.mount_of(job, worker), None);
     assert_eq!(blamed(&world), ["w1"]);
+}
+
+/// Returns a site that finds these numbers of files in two directories below `/in/`.
+fn listing(mounts: u64, files: [u32; 2]) -> Site {
+    let groups = (0..).zip(files.map(|count| (count, 0))).collect();
+    let digest = ListingDigest { groups, mounts, is_network: mounts == SHARED };
+    Site { listings: [("/in/".into(), digest)].into(), ..Site::on(SHARED) }
+}
+
+#[test]
+fn listing_of_the_master_needs_a_majority() {
+    let stopped = Site { stopped_until: 600_000, ..listing(1, [1, 1]) };
+    let sites = [listing(1, [1, 1]), listing(1, [1, 2]), Site::on(SHARED), stopped];
+    let [same, more, abstains, stopped] = [0, 1, 2, 3];
+    let runs = |workers: &[usize]| {
+        read(&mut cluster(sites[same].clone(), &Vec::from_iter(workers.iter().map(|at| sites[*at].clone())))).is_ok()
+    };
+    assert_eq!([&[more, same][..], &[abstains], &[stopped, stopped, same], &[same; 20]].map(runs), [true; 4]);
+    assert_eq!([&[more][..], &[abstains, more], &[same, more, more], &[more; 20]].map(runs), [false; 4]);
+}
+
+#[test]
+fn new_file_is_accepted_once_the_master_sees_it_on_the_same_mounts() {
+    for (mounts, files, runs) in [(SHARED, [1, 3], true), (SHARED, [2, 1], false), (1, [1, 2], false)] {
+        let mut world = cluster(listing(SHARED, [1, 1]), &[listing(SHARED, [1, 2])]);
+        let job = world.submit(true, false);
+        // The attribute cache of the master expires.
+        world.pass(60_000);
+        world.sites.insert(ProbedNode::Master, listing(mounts, files));
+        assert_eq!(result(&mut world, job).is_ok(), runs, "{mounts} {files:?}");
+    }
 }

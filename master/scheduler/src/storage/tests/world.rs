@@ -7,8 +7,8 @@ use quipu_spec::error::Code;
 use quipu_spec::ids::{Epoch, JobId, NodeId, WorkerId};
 use quipu_spec::scheduling::Lease;
 use quipu_spec::storage::{
-    Mount, PinnedInput, ProbeAnswer, ProbeFindings, ProbeId, ProbeMark, ProbeRequest, StorageContent, StorageFault,
-    StorageNeeds, StorageProblem, UsedMount,
+    Listings, Mount, PinnedInput, ProbeAnswer, ProbeFindings, ProbeId, ProbeMark, ProbeRequest, StorageContent,
+    StorageFault, StorageNeeds, StorageProblem, UsedMount,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,14 +35,15 @@ pub(super) struct Site {
     pub is_overlay: bool,
     pub write_problem: Option<StorageProblem>,
     pub read_problem: Option<StorageProblem>,
+    pub listings: Listings,
     /// Time until which the node's messages are delayed.
     pub stopped_until: Millis,
 }
 
 impl Site {
     pub(super) fn on(disk: u64) -> Self {
-        let (is_network, is_overlay, write_problem, read_problem, stopped_until) = Default::default();
-        Self { disk, point: "/out/", is_network, is_overlay, write_problem, read_problem, stopped_until }
+        let (is_network, is_overlay, write_problem, read_problem, listings, stopped_until) = Default::default();
+        Self { disk, point: "/out/", is_network, is_overlay, write_problem, read_problem, listings, stopped_until }
     }
 
     /// Returns a site with only the empty mount point.
@@ -169,7 +170,12 @@ impl World {
     }
 
     pub(super) fn submit(&mut self, reads: bool, writes: bool) -> JobId {
-        let needs = StorageNeeds { inputs: Vec::from_iter(reads.then(input)), output: writes.then(|| self.dir.into()) };
+        let listings = self.sites[&ProbedNode::Master].listings.clone();
+        let needs = StorageNeeds {
+            inputs: Vec::from_iter(reads.then(input)),
+            listings,
+            output: writes.then(|| self.dir.into()),
+        };
         let job = JobId(self.runs.len() as u64 + 1);
         self.runs.insert(job, Run { needs, ..Run::default() });
         self.begin(job);
@@ -279,6 +285,7 @@ impl World {
     fn probe(&mut self, node: ProbedNode, site: &Site, probe: ProbeId, request: ProbeRequest) -> Option<ProbeAnswer> {
         Some(match request {
             ProbeRequest::Read(_) => ProbeAnswer::Read(site.read_problem.clone().map(|problem| (input(), problem))),
+            ProbeRequest::List(_) => ProbeAnswer::List(site.listings.clone()),
             ProbeRequest::Mark { number, .. } => ProbeAnswer::Mark(site.write_problem.clone().map_or_else(
                 || {
                     self.disk(site.disk).marks.insert((probe, number));
