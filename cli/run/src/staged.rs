@@ -213,6 +213,7 @@ impl StagedOutput {
             }
         };
         writer.warnings().iter().for_each(|warning| session.ui.warn(warning));
+        writer.advisories().iter().for_each(|text| session.ui.advise(text));
         if writer.is_repeat() {
             session.ui.alert(&format!("the dataset already has the rows of the key {key}, so nothing is added"));
         }

@@ -19,11 +19,13 @@ const COLUMNS_SHOWN_MAX: usize = 30;
 pub struct Warnings {
     is_strict: bool,
     given: CollectedWarnings,
+    /// The advisories that were printed under `--strict`.
+    advised: CollectedWarnings,
 }
 
 impl Warnings {
     pub(crate) fn new(is_strict: bool) -> Arc<Self> {
-        Arc::new(Self { is_strict, given: CollectedWarnings::default() })
+        Arc::new(Self { is_strict, ..Self::default() })
     }
 }
 
@@ -37,6 +39,10 @@ pub(crate) struct PlanReport {
 impl PlanObserver for PlanReport {
     fn warn(&self, text: &str) {
         self.ui.warn(text);
+    }
+
+    fn advise(&self, text: &str) {
+        self.ui.advise(text);
     }
 
     fn note(&self, text: &str) {
@@ -58,6 +64,15 @@ impl Terminal {
     /// Warns about a result. Each distinct text is reported once.
     pub fn warn(&self, text: &str) {
         if self.warnings.given.insert(text) && !self.warnings.is_strict {
+            self.alert(text);
+        }
+    }
+
+    /// Like [`Self::warn`], for a warning that leaves the command's result valid, and so is no error under `--strict`.
+    pub(crate) fn advise(&self, text: &str) {
+        if !self.warnings.is_strict {
+            self.warn(text);
+        } else if self.warnings.advised.insert(text) {
             self.alert(text);
         }
     }

@@ -68,6 +68,7 @@ impl TableOpener {
     /// As [`Self::open`].
     pub fn open_and_warn(&self, source: &TableSource, usage: TableUse) -> Result<OpenTable, PlanError> {
         let table = self.open(source, usage)?;
+        table.advisories.iter().for_each(|text| self.observer.advise(text));
         for warning in table.warnings.iter().chain(&table.untyped_columns(&table.schema)) {
             self.observer.warn(&format!("{}: {warning}", table.name));
         }

@@ -63,6 +63,7 @@ impl TableOpener {
             let opened = self.open(input, self.table_use(spec, sources, &lookups, hints))?;
             self.match_keys(spec, &opened, &mut lookups);
             self.observer.opened(&opened);
+            opened.advisories.iter().for_each(|text| self.observer.advise(text));
             opened.warnings.iter().for_each(|warning| self.observer.warn(warning));
             name_replaced_columns(spec, &opened.schema)?;
             bind_nulls(spec, &opened.schema, &sources.null_as)?;

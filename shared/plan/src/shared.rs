@@ -1,5 +1,6 @@
 //! Resolves a job's tables on a master, which may read only what the job's namespace is allowed to read.
 
+use crate::observer::StrictWarnings;
 use crate::resolve::ResolveHints;
 use crate::warnings::{job_warnings, stored_warnings};
 use crate::{CollectedWarnings, PlanError, TableOpener};
@@ -105,12 +106,13 @@ pub fn resolve_shared(spec: &mut JobSpec, access: &TableAccess) -> Result<Vec<St
     let mut resolved = JobSpec { sources: None, warnings: Vec::new(), ..spec.clone() };
     forget_resolution(&mut resolved, &sources);
     sources.table.iter_mut().chain(sources.lookups.values_mut()).for_each(|table| table.shared = true);
+    let is_strict = spec.commit.is_some_and(|commit| commit.strict);
     let warnings = Arc::new(CollectedWarnings::default());
     let opener = TableOpener {
         storage: access.storage(),
         limits: Arc::new(access.limits.clone()),
         cancel: Cancel::default(),
-        observer: warnings.clone(),
+        observer: if is_strict { Arc::new(StrictWarnings(warnings.clone())) } else { warnings.clone() },
     };
     let tables = opener.resolve(&mut resolved, &sources, &ResolveHints::default())?;
     for (name, lookup) in &mut resolved.lookups {

@@ -106,7 +106,7 @@ impl DescribeArgs {
         let usage = TableUse { reads_all: true, calculated: Some(BTreeSet::new()), ..TableUse::default() };
         let (opener, source) = (context.table_opener(), self.input.source()?);
         let table = blocking(&signals, move || Ok(opener.open(&source, usage)?)).await?;
-        let notes: Vec<String> = table.notes.iter().chain(&table.advice).cloned().collect();
+        let notes: Vec<String> = table.notes.iter().chain(&table.advisories).chain(&table.advice).cloned().collect();
         let (local, files) = (table.local(context.config()), table.files());
         let description = blocking(&signals, move || describe(&local, notes, files)).await?;
         let description = Description { spreadsheet: table.is_spreadsheet, ..description };

@@ -1,10 +1,13 @@
 //! Explains stray files: those that are named like a run's published files, but that the manifest does not list.
 //! Quipu ignores their rows, and other programs read them.
 
-use super::Manifest;
 use super::layout::{is_final_path, partition_key};
+use super::{DatasetDir, Manifest, StoredFile};
+use crate::error::DatasetError;
+use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{directory_of, run_of};
 use std::collections::{HashMap, HashSet};
+use std::io::ErrorKind;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StrayFile<'m> {
@@ -26,7 +29,7 @@ impl StrayFile<'_> {
             ),
             Self::Replaced => (
                 "its rows were overwritten or aborted",
-                "the next commit removes it; to restore rows, append them from a copy outside the dataset",
+                "the next writer hides or removes it; to restore rows, append them from a copy outside the dataset",
             ),
             Self::Unknown => (
                 "it comes from another dataset, or from a run that was not committed",
@@ -61,6 +64,55 @@ impl<'m> StrayFiles<'m> {
             Some(listed) if partition(listed) != partition(path) => Some(StrayFile::Moved(listed)),
             _ if self.ended.contains(run_of(path)?) => Some(StrayFile::Replaced),
             _ => Some(StrayFile::Unknown),
+        }
+    }
+}
+
+impl DatasetDir {
+    /// Gives hidden names to the overwritten files among `visible`, and returns a warning if there were any. A commit
+    /// would remove them, but a user may have restored them and have no other copy.
+    pub(crate) fn hide_restored(
+        &self,
+        manifest: &Manifest,
+        visible: &[StoredFile],
+    ) -> Result<Option<String>, DatasetError> {
+        // A commit removes files before it publishes its own, so an interrupted deletion leaves some unpublished.
+        let paths: HashSet<&str> = visible.iter().map(|file| file.path.as_str()).collect();
+        if manifest.paths().any(|path| !paths.contains(path)) {
+            return Ok(None);
+        }
+        let (strays, mut warning) = (StrayFiles::new(manifest), None);
+        for file in visible.iter().filter(|file| strays.classify(&file.path) == Some(StrayFile::Replaced)) {
+            let hidden = format!("{}_{}.restored", directory_of(&file.path), name_of(&file.path));
+            if file.run().is_some_and(|run| manifest.has_committed(run)) && self.keep_as(file, &hidden)? {
+                warning = Some(format!(
+                    "files whose rows were overwritten are kept under hidden names, such as {}; to restore their rows, \
+                     move them out and append them; otherwise remove them",
+                    self.at(&hidden)
+                ));
+            }
+        }
+        Ok(warning)
+    }
+
+    /// Renames a file, or copies an object, whose original the commit removes. Returns false if the file is gone, or
+    /// this process may not change it.
+    fn keep_as(&self, file: &StoredFile, path: &str) -> Result<bool, DatasetError> {
+        let to = self.at(path);
+        if !is_url(&to) {
+            let from = self.local_path(&file.path);
+            return match from.and_then(|from| self.on_disk(path, |dirs, to| dirs.rename(&from, to))) {
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => Ok(false),
+                renamed => renamed.map(|()| true).map_err(|error| DatasetError::write(&to, error)),
+            };
+        }
+        match self.stores.copy(&self.at(&file.path), &to).and_then(|()| self.stores.head(&to)) {
+            Ok(copy) if copy.bytes == file.bytes => Ok(true),
+            Ok(_) => {
+                Err(DatasetError::data(format!("{to} is an incomplete copy; move its original out of the dataset")))
+            }
+            Err(ObjectError::NotFound | ObjectError::Denied(_)) => Ok(false),
+            Err(error) => Err(DatasetError::object(&to, error)),
         }
     }
 }

@@ -35,6 +35,7 @@ pub(super) struct FoundTable {
     pub(super) versions: Vec<DatasetVersion>,
     pub(super) types: WrittenTypes,
     pub(super) warnings: Vec<String>,
+    pub(super) advisories: Vec<String>,
 }
 
 /// Returns the metadata of `path`. On an error, refreshes the network file system's cache and retries, because another
@@ -191,7 +192,7 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
     // duplicates.
     let is_exact = |file: &FoundFile| !file.name.contains(char::REPLACEMENT_CHARACTER);
     files.dedup_by(|one, other| sort_name(one) == sort_name(other) && is_exact(one));
-    let DatasetSnapshot { manifests, warnings, .. } = snapshot;
+    let DatasetSnapshot { manifests, warnings, advisories, .. } = snapshot;
     let types = manifests.types();
-    Ok(Some(FoundTable { files, is_one, versions: manifests.versions(), types, warnings }))
+    Ok(Some(FoundTable { files, is_one, versions: manifests.versions(), types, warnings, advisories }))
 }

@@ -36,13 +36,18 @@ pub(super) type Valued = (FoundFile, Vec<Option<String>>);
 /// A file with its schema, which it may share with other files.
 pub(super) type InferredPart = (ReadyPart, Arc<Inferred>);
 
+/// The parts of a table, and their common schema.
+pub(super) struct InferredTable {
+    pub(super) parts: Vec<ReadyPart>,
+    pub(super) inferred: Inferred,
+    /// The versions of the datasets that the parts belong to.
+    pub(super) versions: Vec<DatasetVersion>,
+    pub(super) advisories: Vec<String>,
+}
+
 impl PartReader<'_> {
-    /// Returns the parts of the table, its schema, and the versions of the datasets in it.
-    pub(super) fn table(
-        &mut self,
-        paths: &[PathBuf],
-    ) -> Result<(Vec<ReadyPart>, Inferred, Vec<DatasetVersion>), DatasetError> {
-        let FoundTable { files, is_one, versions, types: written, warnings } =
+    pub(super) fn table(&mut self, paths: &[PathBuf]) -> Result<InferredTable, DatasetError> {
+        let FoundTable { files, is_one, versions, types: written, warnings, mut advisories } =
             find(paths, &self.storage, self.options.limits.table_files_max)?;
         let (columns, files) = self.path_columns(files, !(is_one || self.options.no_partitions), &written);
         let (spellings, is_one_dataset) = written.spellings(files.iter().map(|(file, _)| file.name.as_str()));
@@ -61,14 +66,19 @@ impl PartReader<'_> {
             inferred.apply_types(&self.options.types_text()).map_err(failure)?;
             (vec![ready], inferred)
         } else {
-            self.united(paths, &files, &columns, written, !is_one_dataset && !versions.is_empty())?
+            let (parts, united) =
+                self.united(paths, &files, &columns, written, !is_one_dataset && !versions.is_empty())?;
+            if columns.len() > usize::from(self.options.file_column.is_some()) {
+                advisories.extend(parts.iter().find_map(|(ready, own)| shadowed_column(&ready.part.name, own)));
+            }
+            (parts.into_iter().map(|(ready, _)| ready).collect(), united)
         };
         let guesses: Vec<_> = parts.iter().map(|ready| (ready.part.name.as_str(), &ready.guesses)).collect();
         let warnings = warnings.into_iter().chain(title_warning(&guesses));
         inferred.warnings.splice(..0, warnings.map(|text| TableWarning { column: None, text }));
         self.remark_on_times(&parts, &mut inferred)?;
         self.warn_of_merged_keys(&parts, &mut inferred)?;
-        Ok((parts, inferred, versions))
+        Ok(InferredTable { parts, inferred, versions, advisories })
     }
 
     /// Unites several files. `is_mixed` is whether a dataset is read together with other files.
@@ -79,7 +89,7 @@ impl PartReader<'_> {
         columns: &[PathColumn],
         written: &WrittenTypes,
         is_mixed: bool,
-    ) -> Result<(Vec<ReadyPart>, Inferred), DatasetError> {
+    ) -> Result<(Vec<InferredPart>, Inferred), DatasetError> {
         let listed = files.len();
         let open = |files: &[Valued]| {
             if files.len() > self.options.limits.table_files_max {
@@ -109,9 +119,6 @@ impl PartReader<'_> {
             keep_misread_as_text(&mut united, &named, written)?;
         }
         united.warnings.extend(skipped.into_iter().chain(check_related(&named)?));
-        if columns.len() > usize::from(self.options.file_column.is_some()) {
-            united.warnings.extend(named.iter().find_map(|(name, own)| shadowed_column(name, own)));
-        }
         if count < listed {
             united.notes.insert(0, format!("--where leaves {count} of {listed} files to read"));
         }
@@ -123,7 +130,7 @@ impl PartReader<'_> {
                 self.respell(ready, &keys)?;
             }
         }
-        Ok((parts.into_iter().map(|(ready, _)| ready).collect(), united))
+        Ok((parts, united))
     }
 
     /// Returns whether a formula or `--select` names the column.
@@ -405,16 +412,15 @@ fn check_related(parts: &[(&str, &Inferred)]) -> Result<Option<TableWarning>, Da
 
 /// Warns if a directory above the file's table, such as `v=7/` in `v=7/sales/a.csv`, replaces a column of the file. The
 /// table's own partitions get no warning, because many programs store their values in the files too.
-fn shadowed_column(name: &str, own: &Inferred) -> Option<TableWarning> {
+fn shadowed_column(name: &str, own: &Inferred) -> Option<String> {
     enclosing_dirs(directory_of(name)).last()?.split('/').find_map(|directory| {
         let (key, _) = directory.split_once('=')?;
         let column = own.schema.columns.iter().find(|column| same_name(&column.name, key))?;
-        let text = format!(
+        Some(format!(
             "column {:?} gets its value from the directory {directory}, although {name} stores it; to read the stored \
              values, give --no-partitions or a path without that directory",
             column.name
-        );
-        Some(TableWarning { column: None, text })
+        ))
     })
 }
 

@@ -35,6 +35,7 @@ use crate::dir::DatasetVersion;
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
 use crate::temporary::is_memory_file;
+use many::InferredTable;
 use parking_lot::Mutex;
 use part::{PartReader, ReadyPart};
 use quipu_calc::table::dataset::{DatasetIndex, given_type};
@@ -90,6 +91,8 @@ pub struct OpenDataset {
     pub notes: Vec<String>,
     /// The subset of `notes` that warn that the job's result may not be what the user intends.
     pub warnings: Vec<String>,
+    /// Warnings about the table's directories that leave the job's result valid. They are no errors in strict mode.
+    pub advisories: Vec<String>,
     /// A hint that suggests a read option that the table seems to need. It is shown if the job is rejected.
     pub advice: Option<String>,
     /// Whether all files of the table are spreadsheets.
@@ -142,7 +145,7 @@ impl UnfinishedCopy {
 
 impl OpenDataset {
     fn read(paths: &[PathBuf], mut reader: PartReader<'_>) -> Result<Self, DatasetError> {
-        let (mut ready, inferred, versions) = reader.table(paths)?;
+        let InferredTable { parts: mut ready, inferred, versions, advisories } = reader.table(paths)?;
         let PartReader { options, storage, .. } = reader;
         let usage = &options.usage;
         let name = if let [one] = &ready[..] { one.part.name.clone() } else { format!("{} files", ready.len()) };
@@ -205,6 +208,7 @@ impl OpenDataset {
             empty,
             notes,
             warnings,
+            advisories,
             advice,
             is_spreadsheet,
             hints,

@@ -15,6 +15,7 @@ pub(super) struct DatasetSnapshot<'s> {
     storage: &'s SharedStorage,
     pub(super) manifests: CommittedFiles,
     pub(super) warnings: Vec<String>,
+    pub(super) advisories: Vec<String>,
 }
 
 fn is_inaccessible(error: &DatasetError) -> bool {
@@ -42,7 +43,7 @@ pub(super) fn unfinished(name: &str) -> DatasetError {
 
 impl<'s> DatasetSnapshot<'s> {
     pub(super) fn new(storage: &'s SharedStorage) -> Self {
-        Self { storage, manifests: CommittedFiles::within(storage), warnings: Vec::new() }
+        Self { storage, manifests: CommittedFiles::within(storage), warnings: Vec::new(), advisories: Vec::new() }
     }
 
     /// Drops the files that no manifest lists, and adds the committed files that match the pattern but are missing from
@@ -86,7 +87,7 @@ impl<'s> DatasetSnapshot<'s> {
         }
         // While a commit has not published all its files, it may not have removed the replaced ones either.
         if located.is_empty() {
-            self.warnings.extend(dropped.iter().min().and_then(|name| self.manifests.stray_warning(name)));
+            self.advisories.extend(dropped.iter().min().and_then(|name| self.manifests.stray_warning(name)));
         }
         for file in &located {
             self.manifests.has(&file.name)?;

@@ -1,9 +1,9 @@
 //! Commits a run: computes the new manifest, replaces the stored manifest by compare-and-swap, and publishes the run's
 //! files.
 
-use super::DatasetWriter;
 use super::enums::keeps_rows;
 use super::overlap::NearbyData;
+use super::{DatasetWriter, RunWarnings};
 use crate::dir::layout::{PRIVATE_DIR, commit_marker, partition_key, staged_path};
 use crate::dir::{COMMIT_TRIES_MAX, DatasetRun, Manifest, Selection, StoredFile, back_off, marked_runs};
 use crate::error::DatasetError;
@@ -27,7 +27,7 @@ struct Inventory {
 impl DatasetWriter {
     /// Checks that the directory's current contents allow this run, and returns warnings about them. Returns `None` if
     /// the run is already committed.
-    pub(super) fn check(&self) -> Result<Option<Vec<String>>, DatasetError> {
+    pub(super) fn check(&self) -> Result<Option<RunWarnings>, DatasetError> {
         let dir = &self.dir;
         let (seen, (nearby, private)) =
             dir.run_both(|| dir.manifest(), || dir.run_both(|| self.nearby_data(), || dir.list(Selection::Private)));
@@ -36,9 +36,13 @@ impl DatasetWriter {
             return Ok(None);
         }
         self.manifest_after(&manifest)?;
-        let mut warnings = self.check_overlap(&manifest, &nearby?)?;
-        warnings.extend(self.column_warning(&manifest));
-        warnings.extend(self.precision_warning(&manifest));
+        let nearby = nearby?;
+        let mut warnings = self.check_overlap(&manifest, &nearby)?;
+        if self.mode != CommitMode::Overwrite {
+            warnings.advisories.extend(dir.hide_restored(&manifest, &nearby.visible)?);
+        }
+        warnings.advisories.extend(self.column_warning(&manifest));
+        warnings.advisories.extend(self.precision_warning(&manifest));
         // Workers test conditional writes themselves. If this client were killed during that test, no job would exist
         // to remove the test's object.
         if self.options.direct && !self.is_on_worker {
@@ -310,6 +314,8 @@ impl DatasetWriter {
         // Check for overlaps here, because only now are the replaced partitions known. In an object store,
         // `WorkerRun::recheck` skips its own overlap check and relies on this one.
         let checks_overlap = self.mode.replaces_rows() || (self.is_on_worker && is_url(&self.dir.root));
+        // Other files never prevent an append.
+        self.lists_other_files = self.mode != CommitMode::Append;
         for tries in 0..COMMIT_TRIES_MAX {
             back_off(tries);
             let nearby = || (checks_overlap && tries == 0).then(|| self.nearby_data());

@@ -144,10 +144,10 @@ impl WorkerRun {
         self.0.check().map(drop)
     }
 
-    /// Runs [`Self::check`] before a worker's first shard, which begins at `first_row`. In an object store, only the
-    /// job's first shard lists the directory, so that the job fails early; the commit lists the directory again.
+    /// Runs [`Self::check`] before a worker's first shard, which begins at `first_row`. In an object store and for an
+    /// append, only the job's first shard lists the directory.
     pub fn check_before_shard(mut self, first_row: u64) -> Result<(), DatasetError> {
-        self.0.lists_other_files = first_row == 0 || !is_url(&self.0.dir.root);
+        self.0.lists_other_files = first_row == 0 || !(is_url(&self.0.dir.root) || self.0.mode == CommitMode::Append);
         self.check()
     }
 

@@ -233,6 +233,13 @@ impl OutputTarget {
     }
 }
 
+/// The values of [`DatasetWriter::warnings`] and [`DatasetWriter::advisories`].
+#[derive(Default)]
+struct RunWarnings {
+    suspect: Vec<String>,
+    advisories: Vec<String>,
+}
+
 /// Writes one run of a dataset. Dropping it before the commit removes its files.
 pub struct DatasetWriter {
     dir: DatasetDir,
@@ -248,7 +255,7 @@ pub struct DatasetWriter {
     origin: RunOrigin,
     /// The names of the input columns without a value in the sampled rows.
     empty_columns: Vec<String>,
-    warnings: Vec<String>,
+    warnings: RunWarnings,
     /// The lock that shows other processes that the run is alive.
     owner: Option<File>,
     /// Whether the commit may have succeeded. If so, a manifest may list the run's files, and they must not be removed
@@ -296,7 +303,7 @@ impl DatasetWriter {
             run,
             origin,
             empty_columns,
-            warnings: Vec::new(),
+            warnings: RunWarnings::default(),
             owner: None,
             may_count: false,
             is_on_worker: false,
@@ -314,7 +321,12 @@ impl DatasetWriter {
     /// Returns warnings about other tables in, above or below the directory, whose rows readers would get together with
     /// this run's rows.
     pub fn warnings(&self) -> &[String] {
-        &self.warnings
+        &self.warnings.suspect
+    }
+
+    /// Returns the warnings that leave the run's result valid. They are no errors in strict mode.
+    pub fn advisories(&self) -> &[String] {
+        &self.warnings.advisories
     }
 
     /// Takes the run's owner lock, which is held as long as this writer lives. If the process is killed, the next

@@ -1,7 +1,7 @@
 //! Finds overlaps: existing rows that readers would get together with a run's rows. They come from a dataset above or
 //! below the run's directory, or from another program's files.
 
-use super::DatasetWriter;
+use super::{DatasetWriter, RunWarnings};
 use crate::dir::layout::{MANIFEST, is_final_path, is_hidden, partition_key};
 use crate::dir::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
@@ -19,7 +19,7 @@ const MANIFESTS_AT_ONCE: usize = 4;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Severity {
     /// The overlap may be intended.
-    Warning,
+    Advisory,
     /// The overlap is probably a mistake. A client only warns, but a worker refuses the run, because it cannot show the
     /// user a warning.
     Suspect,
@@ -56,7 +56,7 @@ struct OuterDataset {
 pub(super) struct NearbyData {
     outer: Option<OuterDataset>,
     /// The files that readers would find in the directory. Empty if the run does not look for them.
-    visible: Vec<StoredFile>,
+    pub(super) visible: Vec<StoredFile>,
 }
 
 /// Returns the innermost dataset above `dir` whose readers would also read `dir`.
@@ -93,9 +93,7 @@ pub fn output_file_warning(path: &str) -> Option<String> {
 impl DatasetWriter {
     /// Reads what [`Self::check_overlap`] needs from the storage.
     pub(super) fn nearby_data(&self) -> Result<NearbyData, DatasetError> {
-        // A worker skips the search for other files when it appends, because for an append they cause only warnings,
-        // which a worker cannot show.
-        if !self.lists_other_files || (self.dir.is_confined() && self.mode == CommitMode::Append) {
+        if !self.lists_other_files {
             return Ok(NearbyData { outer: dataset_above(&self.dir), visible: Vec::new() });
         }
         let list = || self.dir.list_data(Selection::Visible, &self.splitter.partition_by);
@@ -105,15 +103,19 @@ impl DatasetWriter {
 
     /// Checks for other tables that overlap the run's directory. Fails if readers would get wrong rows after the
     /// commit, and returns warnings for less severe overlaps.
-    pub(super) fn check_overlap(&self, manifest: &Manifest, found: &NearbyData) -> Result<Vec<String>, DatasetError> {
+    pub(super) fn check_overlap(&self, manifest: &Manifest, found: &NearbyData) -> Result<RunWarnings, DatasetError> {
         let mut overlaps = Vec::from_iter(found.outer.as_ref().map(|outer| self.overlap_with(outer, manifest)));
         overlaps.extend(self.other_files(manifest, &found.visible)?);
-        match overlaps.iter().find(|overlap| self.refuses(overlap)) {
-            Some(overlap) => {
-                Err(DatasetError::InvalidData { message: overlap.message.clone(), hint: Some(overlap.hint) })
+        let mut warnings = RunWarnings::default();
+        for overlap in overlaps {
+            if self.refuses(&overlap) {
+                return Err(DatasetError::InvalidData { message: overlap.message, hint: Some(overlap.hint) });
             }
-            None => Ok(overlaps.into_iter().map(|overlap| format!("{}; {}", overlap.message, overlap.hint)).collect()),
+            let texts =
+                if overlap.severity == Severity::Advisory { &mut warnings.advisories } else { &mut warnings.suspect };
+            texts.push(format!("{}; {}", overlap.message, overlap.hint));
         }
+        Ok(warnings)
     }
 
     fn refuses(&self, overlap: &Overlap) -> bool {
@@ -142,7 +144,7 @@ impl DatasetWriter {
             };
         }
         Overlap {
-            severity: if own.has_dataset() { Severity::Warning } else { Severity::Suspect },
+            severity: if own.has_dataset() { Severity::Advisory } else { Severity::Suspect },
             message: format!("{root} is inside the dataset in {}, whose readers would get its rows too", outer.root),
             hint: "write to a directory outside that dataset",
         }
@@ -158,9 +160,6 @@ impl DatasetWriter {
         // listed.
         let manifest = self.dir.manifest()?.manifest;
         let strays = StrayFiles::new(&manifest);
-        // While a commit has not published all its files, it may not have removed the replaced ones either.
-        let visible: HashSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
-        let is_publishing = manifest.paths().any(|path| !visible.contains(path));
         let nested = files.iter().filter_map(|file| file.path.strip_suffix(MANIFEST)).filter(|root| !root.is_empty());
         let (nested, replaces) = (Vec::from_iter(nested), self.replaces());
         let own_extension = format!("{:?}", self.splitter.format).to_lowercase();
@@ -170,7 +169,7 @@ impl DatasetWriter {
             let is_known = match stray {
                 None => is_final_path(&file.path),
                 Some(StrayFile::Moved(_)) => self.mode == CommitMode::Overwrite && self.read.is_none(),
-                Some(StrayFile::Replaced) => is_publishing || replaces(&file.path),
+                Some(StrayFile::Replaced) => true,
                 Some(StrayFile::Unknown) => file.run() == Some(&self.run.id),
             };
             if is_known || file.bytes == 0 || file.path.ends_with(MANIFEST) || !is_table(name) {
@@ -180,7 +179,7 @@ impl DatasetWriter {
             let severity = match self.mode {
                 _ if has_own_format && replaces(&file.path) => Severity::Error,
                 CommitMode::Create if has_own_format => Severity::Suspect,
-                _ => Severity::Warning,
+                _ => Severity::Advisory,
             };
             let (root, whole) = (&self.dir.root, self.dir.at(&file.path));
             Some(match (nested.iter().find(|inner| file.path.starts_with(**inner)), stray) {
@@ -198,7 +197,7 @@ impl DatasetWriter {
                         _ => false,
                     };
                     let (message, hint) = stray.describe(&whole);
-                    Overlap { severity: if is_unsafe { Severity::Error } else { Severity::Warning }, message, hint }
+                    Overlap { severity: if is_unsafe { Severity::Error } else { Severity::Advisory }, message, hint }
                 }
                 (None, None) => Overlap {
                     severity,

@@ -195,6 +195,21 @@ fn append_completes_interrupted_commit() {
 }
 
 #[test]
+fn worker_keeps_a_restored_file_but_completes_an_interrupted_deletion() {
+    for is_restored in [false, true] {
+        let scene = Scene::interrupted();
+        if is_restored {
+            scene.dir().reconcile(&[]).unwrap();
+            fs::write(scene.at(&path(1, "b")), "run\n1\n").unwrap();
+        }
+        scene.run(3, "append").check_before_shard(0).unwrap();
+        scene.commit(3, "append", &["d"]);
+        assert_eq!(scene.visible(), [path(2, "a"), path(2, "c"), path(3, "d")]);
+        assert_eq!(scene.at(&format!("k=b/_quipu-{}-b.csv.restored", id(1))).exists(), is_restored);
+    }
+}
+
+#[test]
 fn overwritten_run_cannot_publish_its_files_later() {
     let scene = Scene::interrupted();
     scene.commit(3, "overwrite", &["d"]);
