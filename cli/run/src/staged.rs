@@ -190,17 +190,18 @@ impl StagedOutput {
         // A job on an embedded cluster dies with this process. So this process holds a file lock for the run, from
         // which other writers can tell whether the run has died.
         let claims = self.is_direct() && !session.remote;
-        let (job, target) = (spec.clone(), self.0.with_key(key).with_origin(origin));
+        let (mut job, target) = (spec.clone(), self.0.with_key(key).with_origin(origin));
         let slots = session.planner.config.worker.slots;
         let begin = move || {
-            let mut writer = target.begin_run(job, codec)?.with_slots(slots);
+            target.type_empty_columns(&mut job);
+            let mut writer = target.begin_run(job.clone(), codec)?.with_slots(slots);
             if claims && !writer.is_repeat() {
                 writer.claim()?;
             }
-            Ok((writer.finish_without_job()?, writer))
+            Ok((writer.finish_without_job()?, writer, job))
         };
         let mut begun = pin!(ended(spawn_blocking(begin)));
-        let (is_finished, writer) = tokio::select! {
+        let (is_finished, writer, job) = tokio::select! {
             biased;
             writer = &mut begun => writer?,
             () = session.signals.first() => {
@@ -220,6 +221,7 @@ impl StagedOutput {
         if is_finished {
             return Ok(None);
         }
+        *spec = job;
         writer.set_sink(spec);
         apply_strict(session, spec);
         Ok(Some((out, Staging(spawn_blocking(move || writer.stage(&mut results))))))

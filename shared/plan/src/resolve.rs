@@ -107,6 +107,9 @@ impl TableOpener {
         if spec.commit.is_some_and(|commit| commit.mode.replaces_rows()) {
             spec.output_read = DatasetVersion::oldest_read(tables.versions(), &sink.folder, dirs);
         }
+        if let Some(table) = &tables.table {
+            table.type_empty_columns(spec, &self.storage, &self.limits.formula);
+        }
         spec.copied_group_rows = copied_group_rows(spec, dirs, &self.limits.formula);
     }
 }

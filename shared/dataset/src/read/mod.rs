@@ -87,6 +87,7 @@ pub struct OpenDataset {
     pub schema: TableSchema,
     /// Indexes of the columns that have no explicit type and no value in the sampled rows.
     pub empty: Vec<usize>,
+    pub(crate) has_rows: bool,
     /// Messages about what was detected or guessed while the files were read.
     pub notes: Vec<String>,
     /// The subset of `notes` that warn that the job's result may not be what the user intends.
@@ -206,6 +207,7 @@ impl OpenDataset {
             name,
             schema,
             empty,
+            has_rows: inferred.rows_seen > 0,
             notes,
             warnings,
             advisories,

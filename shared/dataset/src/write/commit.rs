@@ -240,7 +240,7 @@ impl DatasetWriter {
     pub(super) fn type_conflict(&self, column: &str, old: &str, new: &str) -> DatasetError {
         let hint = if [old, new].contains(&"Utf8") {
             "nothing was appended; give the column the same type, with a conversion in --set or with --types; a column \
-             without values in CSV or NDJSON is taken as Utf8"
+             without values in CSV or NDJSON may be taken as Utf8"
         } else {
             "nothing was appended; give the column the same type, with a conversion in --set or with --types"
         };

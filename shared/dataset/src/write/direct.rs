@@ -1,6 +1,6 @@
 //! Direct writes: workers write a job's files, and one worker commits or aborts them.
 
-use super::{DatasetWriter, OutputTarget, RunOrigin, WriteOptions, empty_results};
+use super::{DatasetWriter, OutputTarget, RunOrigin, UntypedColumns, WriteOptions, empty_results};
 use crate::dir::layout::is_final_path;
 use crate::dir::{DatasetDir, Manifest};
 use crate::error::DatasetError;
@@ -121,7 +121,7 @@ impl WorkerRun {
             options,
             mode,
             read: None,
-            empty_columns: Vec::new(),
+            empty_columns: UntypedColumns::default(),
             key: None,
             origin,
             stores,

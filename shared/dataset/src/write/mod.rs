@@ -4,6 +4,7 @@
 
 mod commit;
 mod direct;
+mod empty;
 pub(crate) mod encode;
 mod enums;
 mod late;
@@ -25,6 +26,7 @@ pub use repeat::{RunOrigin, TableOrigin};
 use crate::dir::layout::{PRIVATE_DIR, absolute, staged_path};
 use crate::dir::{DatasetDir, DatasetRun, DatasetVersion, Manifest, Selection, new_run_id};
 use crate::error::DatasetError;
+use empty::UntypedColumns;
 use quipu_calc::ReduceError;
 use quipu_calc::program::JobProgram;
 use quipu_calc::run_ids::{identity_of_key, with_identity};
@@ -107,7 +109,7 @@ pub struct OutputTarget {
     mode: CommitMode,
     /// The oldest version of the output dataset that the job read as an input, if any.
     read: Option<DatasetVersion>,
-    empty_columns: Vec<String>,
+    empty_columns: UntypedColumns,
     key: Option<String>,
     origin: RunOrigin,
     stores: Arc<ObjectStores>,
@@ -150,7 +152,7 @@ impl OutputTarget {
             options,
             mode,
             read: None,
-            empty_columns: Vec::new(),
+            empty_columns: UntypedColumns::default(),
             key: None,
             origin: RunOrigin::default(),
             stores,
@@ -186,8 +188,7 @@ impl OutputTarget {
 
     /// Records which columns of the job's input have no values, so that their guessed types cause no warning.
     pub fn note_empty_columns(&mut self, input: &crate::OpenDataset) {
-        let columns = input.empty.iter().filter_map(|index| input.schema.columns.get(*index));
-        self.empty_columns = columns.map(|column| column.name.clone()).collect();
+        self.empty_columns = UntypedColumns::new(input);
     }
 
     /// Returns the version of the output dataset that the job read, if the job replaces rows of that dataset.
@@ -302,7 +303,7 @@ impl DatasetWriter {
             slots: 0,
             run,
             origin,
-            empty_columns,
+            empty_columns: empty_columns.names,
             warnings: RunWarnings::default(),
             owner: None,
             may_count: false,

@@ -1,0 +1,84 @@
+//! Gives the empty columns of a text table the types of the Parquet dataset to which its rows are added.
+
+use super::OutputTarget;
+use super::enums::keeps_rows;
+use crate::dir::DatasetDir;
+use crate::{OpenDataset, SharedStorage};
+use quipu_calc::program::JobProgram;
+use quipu_calc::render::{OutputCell, own_names};
+use quipu_calc::table::columnar::{default_type, same_name};
+use quipu_calc::totals::with_placeholders;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{JobKind, JobSpec, RowFormat};
+
+/// The columns of a job's input that have no value in the sampled rows.
+#[derive(Default)]
+pub(super) struct UntypedColumns {
+    pub(super) names: Vec<String>,
+    /// Whether the input has rows. A run without rows may have any types.
+    has_rows: bool,
+}
+
+impl UntypedColumns {
+    pub(super) fn new(input: &OpenDataset) -> Self {
+        let columns = input.empty.iter().filter_map(|index| input.schema.columns.get(*index));
+        Self { names: columns.map(|column| column.name.clone()).collect(), has_rows: input.has_rows }
+    }
+
+    /// Returns `spec` with the types of the dataset in `dir` for those of these columns that the job copies. Returns
+    /// `None` if the manifest is unreadable or the formulas need other types; the commit then reports any conflict.
+    fn typed(&self, spec: &JobSpec, dir: &DatasetDir, limits: &FormulaLimits) -> Option<JobSpec> {
+        let JobKind::Map { schema, .. } = &spec.kind else { return None };
+        let converts_text = spec.format == RowFormat::Parquet && !schema.format.is_columnar() && !spec.reduces();
+        if !converts_text || !self.has_rows || self.names.is_empty() {
+            return None;
+        }
+        let compile = |spec: &JobSpec| {
+            JobProgram::compile(&with_placeholders(spec, limits).ok()?.0.shard_spec(), limits, TierChoice::Auto).ok()
+        };
+        let (program, inputs, runs) = (compile(spec)?, own_names(schema), dir.manifest().ok()?.manifest.runs);
+        let stored_type = |name: &str| {
+            let mut types = runs.iter().rev().filter(|run| run.has_rows()).flat_map(|run| &run.types);
+            default_type(&types.find(|(own, ty)| same_name(own, name) && *ty != "Null")?.1.parse().ok()?)
+        };
+        let mut typed = spec.clone();
+        let JobKind::Map { schema, .. } = &mut typed.kind else { return None };
+        let names = program.layout().headers(|input| inputs.get(input).copied().unwrap_or_default());
+        for (cell, name) in program.layout().cells().iter().zip(names) {
+            if let OutputCell::Input(input) = cell
+                && let Some(column) = schema.columns.get_mut(*input).filter(|column| self.names.contains(&column.name))
+            {
+                column.ty = stored_type(name).unwrap_or(column.ty);
+            }
+        }
+        compile(&typed).map(|_| typed)
+    }
+}
+
+impl OutputTarget {
+    /// Gives the [empty columns](Self::note_empty_columns) in `spec` the types that they have in this Parquet dataset,
+    /// unless the run replaces it. This method blocks.
+    pub fn type_empty_columns(&self, spec: &mut JobSpec) {
+        let dir = DatasetDir::for_user(&self.location, &self.stores);
+        if keeps_rows(self.mode)
+            && let Some(typed) = self.empty_columns.typed(spec, &dir, &self.limits)
+        {
+            *spec = typed;
+        }
+    }
+}
+
+impl OpenDataset {
+    /// Like [`OutputTarget::type_empty_columns`], for a job over this table that has a sink. Does nothing unless
+    /// `storage` allows reading the sink.
+    pub fn type_empty_columns(&self, spec: &mut JobSpec, storage: &SharedStorage, limits: &FormulaLimits) {
+        if let Some(sink) = &spec.sink
+            && spec.commit.is_some_and(|commit| keeps_rows(commit.mode))
+            && storage.check_input(&sink.folder).is_ok()
+            && let dir = DatasetDir::for_reader(&sink.folder, storage)
+            && let Some(typed) = UntypedColumns::new(self).typed(spec, &dir, limits)
+        {
+            *spec = typed;
+        }
+    }
+}
