@@ -2,7 +2,7 @@
 
 use super::cell::{CellKind, MomentKind, classify, is_null_word, parse_float, parse_int, trim};
 use super::spelling::{WrittenMoment, with_plain_digits};
-use super::{BOM, COLUMNS_MAX, CsvCursor};
+use super::{BOM, COLUMNS_MAX, CsvCursor, is_identifier};
 use quipu_spec::job::NumberFormat;
 use std::borrow::Cow;
 use std::ops::Range;
@@ -49,9 +49,15 @@ fn sniff_delimiter(head: &[u8], complete: bool, decimal: Option<u8>) -> (u8, Opt
         }
         ([(_, delimiter)], _) | ([], [(delimiter, _)]) => (*delimiter, None),
         ([], []) if decimal == Some(b',') && cuts(b',') == Some((b',', true)) && has_quoted_comma(head) => (b',', None),
+        ([], []) if complete && is_list_of_names(head) => (b',', None),
         ([], []) if decimal == Some(b',') || is_one_column_of_numbers(head) => (b';', None),
         _ => (b',', None),
     }
+}
+
+/// Returns whether `text` is one line of several names between commas, none of which can be a decimal comma.
+fn is_list_of_names(text: &[u8]) -> bool {
+    str::from_utf8(text).is_ok_and(|text| text.contains(',') && text.trim_end().split(',').all(is_identifier))
 }
 
 /// Returns whether a comma is adjacent to a quote. That happens when the comma is both the delimiter and the decimal

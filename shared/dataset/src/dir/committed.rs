@@ -66,6 +66,12 @@ impl WrittenTypes {
         ColumnType::named(self.by_run.get(run_of(path)?)?.0.columns.get(column)?)
     }
 
+    /// Returns whether all runs recorded the same type for `column`, or all recorded none.
+    pub(crate) fn agree_on(&self, column: &str) -> bool {
+        let mut types = self.by_run.values().map(|(run, _)| run.columns.get(column));
+        types.next().is_some_and(|first| types.all(|other| other == first))
+    }
+
     /// Like [`Self::get`], with the column's spelling.
     pub(crate) fn column(&self, path: &str, column: &str) -> Option<WrittenColumn> {
         self.by_run.get(run_of(path)?)?.0.column(column)

@@ -113,7 +113,11 @@ impl PartReader<'_> {
         // which columns are needed.
         let parses_all = usage.types_all && !named[0].1.schema.format.is_columnar();
         let is_read = |column: &TableColumn| parses_all || self.is_named(column);
-        let options = UnionOptions { types: &types, is_read: &is_read, replaced_nulls: &usage.replaced_nulls };
+        // A text dataset may have a column's digits in one file and its words in another. They are strings, as they
+        // would be in a single file.
+        let is_text_dataset = !is_mixed && !named[0].1.schema.format.is_columnar();
+        let must_agree = |column: &TableColumn| is_read(column) && !(is_text_dataset && written.agree_on(&column.name));
+        let options = UnionOptions { types: &types, is_read: &must_agree, replaced_nulls: &usage.replaced_nulls };
         let mut united = unite(&named, columns, options)?;
         if is_mixed && !united.schema.format.is_columnar() {
             keep_misread_as_text(&mut united, &named, written)?;
