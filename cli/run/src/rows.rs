@@ -167,6 +167,12 @@ impl RowsPlan {
         self
     }
 
+    /// See [`StagedOutput::repeats_workbook`].
+    pub(crate) async fn repeats_workbook(self, session: &Session, job: &JobOptions) -> bool {
+        let (Some(staged), Some(key)) = (self.staged, &job.idempotency_key) else { return false };
+        staged.takes_results() && staged.repeats_workbook(session, key, self.origin, self.namespace).await
+    }
+
     /// Returns the format in which the job renders its rows.
     pub(crate) fn rows(&self) -> RowFormat {
         self.format.rows()

@@ -11,6 +11,7 @@ use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, RunOr
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
 use quipu_plan::JobTables;
+use quipu_spec::access::Namespace;
 use quipu_spec::dataset::CommitMode;
 use quipu_spec::job::{JobSpec, OnError, RowFormat};
 use quipu_spec::query::QueryOutput;
@@ -119,6 +120,10 @@ async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Fail
     Ok(result?)
 }
 
+fn report_repeat(session: &Session, key: &str) {
+    session.ui.alert(&format!("the dataset already has the rows of the key {key}, so nothing is added"));
+}
+
 impl StagedOutput {
     /// Returns the staged output for the path `output`, or `None` for a local file or standard output. `rows` is the
     /// output format, or `None` if the result is a single document of reductions.
@@ -171,6 +176,22 @@ impl StagedOutput {
         self.0.is_direct()
     }
 
+    /// Returns whether the command repeats a workbook's committed rewrite, and reports it if so.
+    pub(crate) async fn repeats_workbook(
+        self,
+        session: &Session,
+        key: &str,
+        origin: RunOrigin,
+        namespace: Namespace,
+    ) -> bool {
+        let target = self.0.with_key(key).with_origin(origin);
+        let is_repeat = ended(spawn_blocking(move || target.repeats_workbook(namespace))).await.unwrap_or(false);
+        if is_repeat {
+            report_repeat(session, key);
+        }
+        is_repeat
+    }
+
     /// Checks that the output may be written, and starts the thread that stages it. Sets `spec.sink` if workers write
     /// the files. Returns `None` for a repeat whose job must not be submitted.
     pub(crate) async fn start(
@@ -216,7 +237,7 @@ impl StagedOutput {
         writer.warnings().iter().for_each(|warning| session.ui.warn(warning));
         writer.advisories().iter().for_each(|text| session.ui.advise(text));
         if writer.is_repeat() {
-            session.ui.alert(&format!("the dataset already has the rows of the key {key}, so nothing is added"));
+            report_repeat(session, key);
         }
         if is_finished {
             return Ok(None);

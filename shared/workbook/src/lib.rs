@@ -235,6 +235,11 @@ impl BookTable {
 }
 
 impl Workbook {
+    /// Returns the text of the workbook's file, and of each included file.
+    pub fn source_texts(&self) -> impl Iterator<Item = &str> {
+        self.files.iter().map(|(_, text)| text.as_str())
+    }
+
     /// Returns the input table, and each lookup's table with the lookup's name.
     pub fn tables(&self) -> Vec<(Option<String>, BookTable)> {
         let lookups = self.lookups.iter().map(|(name, lookup)| (Some(name.clone()), lookup.table.clone()));

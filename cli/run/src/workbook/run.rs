@@ -15,7 +15,7 @@ use quipu_plan::{JobTables, take_row_window};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobSpec, QueueOptions, RowFormat, Scalar, TableInput};
-use quipu_workbook::{BookPass, BookPlan, REDUCE, ROWS};
+use quipu_workbook::{BookCellKind, BookPass, BookPlan, REDUCE, ROWS};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -56,8 +56,15 @@ impl WorkbookCommand {
         open.book.input.options.shared |= self.shared;
         open.partition_by.clone_from(&self.dataset.partition_by);
         open.open_tables(&session, &self.inputs).await?;
-        let outputs = self.outputs(context, &open)?;
+        let mut outputs = self.outputs(context, &open)?;
         let plan = open.plan(&session, Some(outputs.keys().cloned().collect()));
+        // A committed rewrite may have removed columns that the workbook reads.
+        if !plan.errors.is_empty()
+            && let Some((_, output)) = outputs.pop_first()
+            && output.reading(&open.tables, &self.job).repeats_workbook(&session, &self.job).await
+        {
+            return Ok(());
+        }
         require_valid(&session, &plan)?;
         let tables = open.hand_over(&session).await?;
         let run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
@@ -87,7 +94,11 @@ impl WorkbookCommand {
         let plan = |(result, output): (String, Option<PathBuf>)| {
             let mut args = self.output.clone();
             args.output = output;
-            let plan = RowsPlan::new(context, result != ROWS, result != ROWS && result != REDUCE, args)?;
+            let mut plan = RowsPlan::new(context, result != ROWS, result != ROWS && result != REDUCE, args)?;
+            if self.job.idempotency_key.is_some() {
+                let texts = Vec::from_iter(open.book.source_texts());
+                plan.origin.workbook = Some(serde_json::json!([texts, self.vars, result]).to_string());
+            }
             Ok((result, if is_single { plan.staged(context, self.dataset.clone())? } else { plan }))
         };
         files.into_iter().map(plan).collect()
@@ -163,8 +174,9 @@ impl PassRunner for ResultWriter<'_> {
         if !self.jobs.args.writes_dataset() {
             options.idempotency_key = Some(self.jobs.next_key());
         } else if options.idempotency_key.is_some() && self.jobs.count > 0 {
-            output.origin.cells =
-                self.plan.cells.iter().map(|cell| format!("{}={}", cell.name, cell.formula)).collect();
+            // A rewrite may change the input's columns.
+            let cells = self.plan.cells.iter().filter(|cell| cell.kind != BookCellKind::Input);
+            output.origin.cells = cells.map(|cell| format!("{}={}", cell.name, cell.formula)).collect();
         }
         RejectOptions::default().run(self.jobs.session, output, (spec, self.tables), &options).await?;
         Ok(None)

@@ -6,7 +6,9 @@ use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
 use crate::temporary::is_memory_file;
 use quipu_calc::run_ids::identity_of;
+use quipu_calc::table::columnar::Codec;
 use quipu_calc::totals::bound_total;
+use quipu_spec::access::Namespace;
 use quipu_spec::dataset::{CommitMode, Dataset, PartLocation};
 use quipu_spec::job::{JobKind, JobSpec, SortKey, TableInput};
 use serde_json::{Value, json};
@@ -27,6 +29,8 @@ pub struct RunOrigin {
     pub tables: BTreeMap<String, TableOrigin>,
     /// The formulas of the workbook that the job belongs to.
     pub cells: BTreeSet<String>,
+    /// The text and the arguments of that workbook.
+    pub workbook: Option<String>,
 }
 
 /// The files from which a table was read, before any was copied or uploaded.
@@ -78,8 +82,9 @@ pub(super) fn fingerprint(
         values.push(("mode".into(), json!([mode, mode.replaces_rows() && reads_output])));
     }
     if !origin.cells.is_empty() {
-        values.push(("cells".into(), json!(origin.cells)));
+        values.push(("formulas".into(), json!(origin.cells)));
     }
+    values.extend(origin.workbook.as_ref().map(|text| ("workbook".into(), json!(text))));
     for (name, lookup) in &spec.lookups {
         let (path, digest) = (&lookup.table.path, &lookup.table.digest);
         if path.as_deref().is_some_and(|path| !is_transient(path)) {
@@ -128,6 +133,22 @@ impl OutputTarget {
     pub fn with_origin(self, origin: RunOrigin) -> Self {
         Self { origin, ..self }
     }
+
+    /// Returns whether the origin's workbook was committed under this key, and now reads its own output. This needs
+    /// no job, so it also works if that commit removed columns that the workbook needs. This method blocks.
+    pub fn repeats_workbook(self, namespace: Namespace) -> Result<bool, DatasetError> {
+        let mut spec = JobSpec::new(JobKind::Eval { formulas: Vec::new() });
+        spec.queue.namespace = namespace;
+        let mut writer = DatasetWriter::new(self, spec, Codec::Snappy);
+        writer.run.fingerprint.retain(|name, _| name != "job" && name != "query");
+        let (manifest, own) = (writer.dir.manifest()?.manifest, writer.run.fingerprint.get("workbook"));
+        Ok(manifest.run_like(&writer.run.id).is_some_and(|run| {
+            own.is_some()
+                && own == run.fingerprint.get("workbook")
+                && writer.rereads_any(run)
+                && !writer.differs_from(run)
+        }))
+    }
 }
 
 impl DatasetWriter {
@@ -144,10 +165,14 @@ impl DatasetWriter {
         }
     }
 
+    fn rereads_any(&self, run: &DatasetRun) -> bool {
+        self.rereads("", run) || self.origin.tables.keys().any(|table| self.rereads(table, run))
+    }
+
     /// Returns whether the committed `run` came from another job or other input.
     fn differs_from(&self, run: &DatasetRun) -> bool {
         let agree = |name: &str| Some(self.run.fingerprint.get(name)? == run.fingerprint.get(name)?);
-        let rereads_any = self.rereads("", run) || self.origin.tables.keys().any(|table| self.rereads(table, run));
+        let rereads_any = self.rereads_any(run);
         let counts = |name: &String| match name.split_once(' ').unwrap_or((name, "")) {
             ("paths" | "upload", table) => !self.rereads(table, run),
             ("files", table) => agree(&digest_name("upload", table)) != Some(true),
@@ -155,7 +180,9 @@ impl DatasetWriter {
             ("job", _) if rereads_any && bound_total(&self.spec).is_some() => {
                 agree("query").is_none() && run.formulas != self.run.formulas
             }
-            ("cells", _) => rereads_any,
+            ("formulas", _) => rereads_any,
+            // A comment changes the text, but not the job.
+            ("workbook", _) => false,
             _ => true,
         };
         run.fingerprint.keys().filter(|name| agree(name) == Some(false)).any(counts)
