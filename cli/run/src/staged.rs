@@ -7,7 +7,9 @@ use crate::output::destination::Destination;
 use crate::{Session, runner};
 use quipu_calc::estimates::may_estimate;
 use quipu_calc::table::columnar::Codec;
-use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, RunOrigin, WriteOptions, is_dir};
+use quipu_dataset::{
+    DatasetError, OutputFile, OutputTarget, PendingCommit, PrecisionCheck, RunOrigin, WriteOptions, is_dir,
+};
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
 use quipu_plan::JobTables;
@@ -113,7 +115,10 @@ pub(crate) fn apply_strict(session: &Session, spec: &mut JobSpec) {
 pub(crate) struct StagedOutput(OutputTarget);
 
 /// A handle to the thread that stages an output's files.
-pub(crate) struct Staging(JoinHandle<Result<PendingCommit, DatasetError>>);
+pub(crate) struct Staging {
+    thread: JoinHandle<Result<PendingCommit, DatasetError>>,
+    precision: Option<PrecisionCheck>,
+}
 
 async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Failure> {
     let result = thread.await.map_err(|error| Failure::new(Exit::Internal, format!("write the output: {error}")))?;
@@ -206,7 +211,8 @@ impl StagedOutput {
         let (mut results, pipe) = io::pipe().map_err(|error| Failure::write(&error, &location))?;
         let out = Destination::File(OutputFile::from_pipe(pipe, location.into()));
         if !self.takes_results() {
-            return Ok(Some((out, Staging(spawn_blocking(move || self.0.stage_object(&mut results))))));
+            let thread = spawn_blocking(move || self.0.stage_object(&mut results));
+            return Ok(Some((out, Staging { thread, precision: None })));
         }
         // A job on an embedded cluster dies with this process. So this process holds a file lock for the run, from
         // which other writers can tell whether the run has died.
@@ -222,7 +228,7 @@ impl StagedOutput {
             Ok((writer.finish_without_job()?, writer, job))
         };
         let mut begun = pin!(ended(spawn_blocking(begin)));
-        let (is_finished, writer, job) = tokio::select! {
+        let (is_finished, mut writer, job) = tokio::select! {
             biased;
             writer = &mut begun => writer?,
             () = session.signals.first() => {
@@ -245,7 +251,8 @@ impl StagedOutput {
         *spec = job;
         writer.set_sink(spec);
         apply_strict(session, spec);
-        Ok(Some((out, Staging(spawn_blocking(move || writer.stage(&mut results))))))
+        let precision = writer.take_precision_check();
+        Ok(Some((out, Staging { thread: spawn_blocking(move || writer.stage(&mut results)), precision })))
     }
 }
 
@@ -253,12 +260,16 @@ impl Staging {
     /// Waits for the staging thread, and commits the output if `ran`, the job's outcome, is `Ok`. The caller must have
     /// closed its [`Destination`].
     pub(crate) async fn end<T>(self, session: &Session, ran: Result<T, Failure>) -> Result<T, Failure> {
-        let staged = ended(self.0).await;
+        let staged = ended(self.thread).await;
         match ran {
             Ok(ran) => {
                 let staged = staged?;
                 session.signals.await_outcome();
-                ended(spawn_blocking(move || staged.commit())).await.map(|()| ran)
+                let commit = move || staged.commit().map(|()| self.precision.and_then(|check| check.warning()));
+                if let Some(warning) = ended(spawn_blocking(commit)).await? {
+                    session.ui.advise(&warning);
+                }
+                Ok(ran)
             }
             // A broken pipe means that the staging thread has failed, so prefer that thread's error.
             Err(failure) if failure.exit == Exit::BrokenPipe => Err(staged.err().unwrap_or(failure)),

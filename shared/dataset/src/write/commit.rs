@@ -42,7 +42,7 @@ impl DatasetWriter {
             warnings.advisories.extend(dir.hide_restored(&manifest, &nearby.visible)?);
         }
         warnings.advisories.extend(self.column_warning(&manifest));
-        warnings.advisories.extend(self.precision_warning(&manifest));
+        warnings.precision = self.precision_check(&manifest);
         // Workers test conditional writes themselves. If this client were killed during that test, no job would exist
         // to remove the test's object.
         if self.options.direct && !self.is_on_worker {

@@ -21,6 +21,7 @@ pub use direct::{WorkerRun, copied_group_rows};
 pub use enums::EnumColumns;
 pub use late::RunWatch;
 pub use overlap::output_file_warning;
+pub use precision::PrecisionCheck;
 pub use repeat::{RunOrigin, TableOrigin};
 
 use crate::dir::layout::{PRIVATE_DIR, absolute, staged_path};
@@ -234,11 +235,12 @@ impl OutputTarget {
     }
 }
 
-/// The values of [`DatasetWriter::warnings`] and [`DatasetWriter::advisories`].
+/// What the check of a run's directory has found. Only the `suspect` warnings are errors in strict mode.
 #[derive(Default)]
 struct RunWarnings {
     suspect: Vec<String>,
     advisories: Vec<String>,
+    precision: Option<PrecisionCheck>,
 }
 
 /// Writes one run of a dataset. Dropping it before the commit removes its files.

@@ -4,18 +4,30 @@
 use super::enums::keeps_rows;
 use super::split::schema_of;
 use super::{DatasetWriter, empty_results};
-use crate::dir::Manifest;
-use arrow_schema::DataType;
+use crate::dir::{DatasetDir, Manifest};
+use arrow_schema::{DataType, Fields};
+use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::columnar::same_name;
 use quipu_spec::job::RowFormat;
 
-impl DatasetWriter {
-    pub(super) fn precision_warning(&self, manifest: &Manifest) -> Option<String> {
-        if !keeps_rows(self.mode) || self.is_on_worker || self.splitter.format != RowFormat::Parquet {
-            return None;
-        }
-        let latest = manifest.runs.iter().rfind(|run| run.has_rows())?;
-        schema_of(&empty_results(&self.typed_program()?).ok()?).ok()?.fields().iter().find_map(|field| {
+/// A warning that applies only if a run writes rows, and keeps rows of another precision. Its commit decides both.
+pub struct PrecisionCheck {
+    dir: DatasetDir,
+    run: String,
+    fields: Fields,
+}
+
+impl PrecisionCheck {
+    /// Returns the warning, if any. Call it after the commit. This method blocks.
+    pub fn warning(&self) -> Option<String> {
+        let manifest = self.dir.manifest().ok()?.manifest;
+        if manifest.run_like(&self.run)?.has_rows() { self.difference(&manifest) } else { None }
+    }
+
+    fn difference(&self, manifest: &Manifest) -> Option<String> {
+        let latest =
+            manifest.runs.iter().rfind(|run| run.has_rows() && identity_of(&run.id) != identity_of(&self.run))?;
+        self.fields.iter().find_map(|field| {
             let (name, new, root) = (field.name(), field.data_type(), &self.dir.root);
             let (_, old) = latest.types.iter().find(|(own, _)| same_name(own, name))?;
             differ_in_precision(&old.parse().ok()?, new).then(|| {
@@ -25,6 +37,22 @@ impl DatasetWriter {
                 )
             })
         })
+    }
+}
+
+impl DatasetWriter {
+    pub(super) fn precision_check(&self, manifest: &Manifest) -> Option<PrecisionCheck> {
+        if !keeps_rows(self.mode) || self.is_on_worker || self.splitter.format != RowFormat::Parquet {
+            return None;
+        }
+        let fields = schema_of(&empty_results(&self.typed_program()?).ok()?).ok()?.fields().clone();
+        let check = PrecisionCheck { dir: self.dir.clone(), run: self.run.id.clone(), fields };
+        check.difference(manifest).map(|_| check)
+    }
+
+    /// Takes the check to make after the commit, if the run has another precision than the dataset.
+    pub fn take_precision_check(&mut self) -> Option<PrecisionCheck> {
+        self.warnings.precision.take()
     }
 }
 
