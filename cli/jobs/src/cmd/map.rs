@@ -103,7 +103,8 @@ impl MapJob {
                 Failure::usage(format!("unexpected argument '{option}'")).hint("quipu map --help lists the options")
             );
         }
-        let is_table = |word: &str| names_files(word) && word.split('.').skip(1).any(is_table_extension);
+        let has_table_name = |word: &str| word.ends_with('/') || word.split('.').skip(1).any(is_table_extension);
+        let is_table = |word: &str| names_files(word) && has_table_name(word);
         let starts_with_table = self.formula.as_deref().is_some_and(is_table);
         // Detect a formula that is misplaced after the table. If it contains `*`, it would otherwise be mistaken for a
         // glob pattern.
@@ -122,9 +123,8 @@ impl MapJob {
         let say_what = reduced.iter().all(|one| one.of.is_some() || one.reduction == Reduction::Count);
         // A `--shared` table may be resolved only when the job starts and need not exist yet, so recognise it by its
         // name alone.
-        let is_future_table = |word: &str| word.ends_with('/') || word.split('.').skip(1).any(is_table_extension);
         let needs_none = has_columns
-            || (is_only && self.input.shared && self.formula.as_deref().is_some_and(is_future_table))
+            || (is_only && self.input.shared && self.formula.as_deref().is_some_and(has_table_name))
             || starts_with_table
             || (is_only && self.formula.as_deref().is_some_and(|word| word == "-" || names_files(word)))
             || self.common.columns.may_stand_alone(is_only)
