@@ -129,24 +129,26 @@ impl DatasetWriter {
         if old.has_aborted(&self.run.id) {
             return Err(self.dir.aborted(&self.run.id));
         }
-        let (mut run, mut old) = (self.run.clone(), old.clone());
+        let (mut run, mut new) = (self.run.clone(), old.clone());
         let is_alike = (old.format, &old.partition_by) == (format, &partition_by);
         if is_alike && keeps_rows(self.mode) {
-            run.share_date_order(&partition_by, &mut old.runs);
+            run.share_date_order(&partition_by, &mut new.runs);
         }
-        let replaced = match self.mode {
-            CommitMode::OverwritePartitions => run.files_beside(|file| file.rows > 0, &partition_by, &old.runs),
+        let replaced: HashSet<String> = match self.mode {
+            CommitMode::OverwritePartitions => {
+                run.files_beside(|file| file.rows > 0, &partition_by, &new.runs).into_iter().map(Into::into).collect()
+            }
             _ => HashSet::new(),
         };
         let replaces = |path: &str| self.mode == CommitMode::Overwrite || replaced.contains(path);
         let read = if self.mode.replaces_rows() { self.read.as_ref() } else { None };
-        if read.is_some_and(|read| old.has_changed(read, |file| replaces(&file.path))) {
+        if read.is_some_and(|read| new.has_changed(read, |file| replaces(&file.path))) {
             return Err(DatasetError::InvalidData {
                 message: format!("conflict: another commit has changed {} since this job read it", self.dir.root),
                 hint: Some("nothing was overwritten; run the command again, so that it reads the current rows"),
             });
         }
-        let mut new = Manifest { format, partition_by, ..old.clone() };
+        (new.format, new.partition_by) = (format, partition_by);
         match self.mode {
             _ if !old.has_dataset() => {}
             CommitMode::Create if is_alike && !old.partition_by.is_empty() => {

@@ -13,6 +13,7 @@ mod overlap;
 mod partitions;
 mod precision;
 mod repeat;
+mod run_files;
 pub mod split;
 mod text_file;
 mod text_types;

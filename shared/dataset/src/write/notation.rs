@@ -5,30 +5,15 @@
 //! its files show which.
 
 use super::DatasetWriter;
-use crate::dir::layout::staged_path;
+use super::run_files::infer_written;
 use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
 use quipu_calc::program::JobProgram;
 use quipu_calc::render::{OutputCell, own_names};
-use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::{OPENED_AT_ONCE, WrittenColumn, in_parallel, written_delimiter};
-use quipu_calc::table::{
-    INFER_ROWS_MAX, InferOptions, InferRules, Inferred, RECORD_BYTES_MAX, decimal_separator, infer_with, standard_json,
-};
-use quipu_spec::dataset::DatasetFile;
+use quipu_calc::table::{INFER_ROWS_MAX, InferOptions, decimal_separator};
 use quipu_spec::job::{ColumnType, DateOrder, JobKind, NumberFormat, RowFormat, Spelling, TableFormat};
-use serde_json::value::RawValue;
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read};
-use std::sync::Arc;
-
-/// The number of bytes of a file from which an unrecorded notation is inferred.
-const SAMPLE_BYTES: usize = 256 * 1024;
-
-/// Infers the schema of a file that a run wrote.
-pub(super) fn infer_written(head: &[u8], is_whole: bool, options: InferOptions) -> Option<Inferred> {
-    infer_with(head, is_whole, options, Arc::new(InferRules { has_header: true, ..InferRules::default() })).ok()
-}
 
 /// Returns the column with the widest type of its kind, because cells are copied even if they do not fit their type.
 fn widened(column: WrittenColumn) -> WrittenColumn {
@@ -155,32 +140,10 @@ impl DatasetWriter {
         for (key, (name, new)) in columns.last().into_iter().flatten() {
             let all = columns.iter().enumerate().filter_map(|(index, own)| Some((index, own.get(key)?)));
             let all = Vec::from_iter(all.filter(|(_, (_, column))| column.is_comparable(*new)));
-            let mut candidates = Vec::new();
-            for (_, (_, column)) in &all {
-                if !candidates.contains(&column.spelling) {
-                    candidates.push(column.spelling);
-                }
-            }
             let others = all.iter().map(|(_, (_, column))| *column).filter(|old| old.spelling != new.spelling);
             let Some(old) = others.min_by_key(|old| old.is_read_by(new.spelling)) else { continue };
-            let is_misfit = |index: usize, column: WrittenColumn, common: Spelling| {
-                // Plain ints may be followed by fractions that inference did not see. They are checked once, when
-                // they first meet `common`. Between other delimiters, their points may separate thousands.
-                let is_unchecked = options.delimiter == b','
-                    && runs[index].files.iter().map(|file| file.rows).sum::<u64>() > INFER_ROWS_MAX
-                    && (index + 1 == runs.len()
-                        || all.iter().rev().skip(1).all(|(_, (_, old))| old.spelling != common));
-                !if is_unchecked { widened(column) } else { column }.is_read_by(common)
-            };
-            let misfits =
-                |common: Spelling| all.iter().filter(move |(index, (_, column))| is_misfit(*index, *column, common));
-            candidates.sort_by_key(|common| misfits(*common).count());
-            let fits = |common: &Spelling| {
-                misfits(*common).all(|(index, (_, column))| {
-                    self.keeps_values(runs[*index], name, widened(*column), *common, options)
-                })
-            };
-            let Some(common) = candidates.into_iter().find(fits) else {
+            let written = Vec::from_iter(all.iter().map(|(index, (_, column))| (&*runs[*index], *column)));
+            let Some(common) = self.common_spelling(name, &written, options) else {
                 return Err(self.refusal(
                     &format!("whose column {name:?} is written like {}, and not like {}", example(old), example(*new)),
                     "nothing was committed; text keeps the spelling of its input, so convert the input, or keep the dataset as Parquet",
@@ -193,6 +156,38 @@ impl DatasetWriter {
             }
         }
         Ok(())
+    }
+
+    /// Returns a spelling that keeps the values of the column `name` in all `written` runs, the last of which is this
+    /// one. It prefers the spelling for which the fewest runs must be read.
+    fn common_spelling(
+        &self,
+        name: &str,
+        written: &[(&DatasetRun, WrittenColumn)],
+        options: InferOptions,
+    ) -> Option<Spelling> {
+        let mut candidates: Vec<(Spelling, Vec<_>)> = Vec::new();
+        for (first, common) in written.iter().map(|(_, column)| column.spelling).enumerate() {
+            if candidates.iter().any(|(known, _)| *known == common) {
+                continue;
+            }
+            let is_new = first + 1 == written.len();
+            let must_be_read = |(run, column): &&(&DatasetRun, WrittenColumn)| {
+                // Plain ints may be followed by fractions that inference did not see. They are checked once, when
+                // they first meet `common`. Between other delimiters, their points may separate thousands.
+                let is_unchecked = options.delimiter == b','
+                    && run.files.iter().map(|file| file.rows).sum::<u64>() > INFER_ROWS_MAX
+                    && (is_new || run.id == self.run.id);
+                let column = if is_unchecked { widened(*column) } else { *column };
+                !column.is_read_by(common)
+            };
+            candidates.push((common, written.iter().filter(must_be_read).collect()));
+        }
+        candidates.sort_by_key(|(_, doubtful)| doubtful.len());
+        candidates.into_iter().find_map(|(common, doubtful)| {
+            let fits = doubtful.iter().all(|(run, own)| self.keeps_values(run, name, widened(*own), common, options));
+            fits.then_some(common)
+        })
     }
 
     fn knows_spellings(&self, run: &DatasetRun) -> bool {
@@ -239,70 +234,6 @@ impl DatasetWriter {
         let verdict =
             run.files.iter().find_map(|file| self.first_cell(file, name, options, &mut decide).unwrap_or(Some(false)));
         verdict.unwrap_or(!has_changes)
-    }
-
-    /// Opens a run's file, staged or published.
-    pub(super) fn open_file(&self, file: &DatasetFile) -> Option<Box<dyn Read>> {
-        // The file may be published between the first two attempts.
-        [&file.path, &staged_path(&file.path), &file.path].into_iter().find_map(|path| self.dir.open_run_file(path))
-    }
-
-    /// Returns the start of the run's largest file, and whether that is the whole file.
-    fn sample(&self, run: &DatasetRun) -> Option<(Vec<u8>, bool)> {
-        let (file, mut head) = (run.files.iter().max_by_key(|file| file.rows)?, Vec::new());
-        let is_whole = self.open_file(file)?.take(SAMPLE_BYTES as u64).read_to_end(&mut head).ok()? < SAMPLE_BYTES;
-        Some((head, is_whole))
-    }
-
-    /// Returns the first result of `find` for the records of a CSV file, from its header on. The outer `None` means that
-    /// the file cannot be read.
-    fn first_record<T>(
-        &self,
-        file: &DatasetFile,
-        delimiter: u8,
-        find: &mut dyn FnMut(&csv::ByteRecord) -> Option<T>,
-    ) -> Option<Option<T>> {
-        let (source, mut record) = (self.open_file(file)?.take(RECORD_BYTES_MAX), csv::ByteRecord::new());
-        let mut reader =
-            csv::ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(source);
-        while reader.read_byte_record(&mut record).ok()? && reader.get_ref().limit() > 0 {
-            if let Some(found) = find(&record) {
-                return Some(Some(found));
-            }
-            reader.get_mut().set_limit(RECORD_BYTES_MAX);
-        }
-        (reader.get_ref().limit() > 0).then_some(None)
-    }
-
-    /// Like [`Self::first_record`], for the cells of the column `name`. In JSON, only strings have a spelling.
-    fn first_cell(
-        &self,
-        file: &DatasetFile,
-        name: &str,
-        options: InferOptions,
-        find: &mut dyn FnMut(&str) -> Option<bool>,
-    ) -> Option<Option<bool>> {
-        if options.format == TableFormat::Csv {
-            let mut position = None;
-            return self.first_record(file, options.delimiter, &mut |record| {
-                let Some(index) = position else {
-                    position = record.iter().position(|header| same_name(&String::from_utf8_lossy(header), name));
-                    return position.is_none().then_some(false);
-                };
-                find(str::from_utf8(record.get(index)?).ok()?)
-            });
-        }
-        let (mut lines, mut line) = (BufReader::new(self.open_file(file)?), Vec::new());
-        while (&mut lines).take(RECORD_BYTES_MAX).read_until(b'\n', &mut line).ok()? > 0 {
-            let json = standard_json(&line);
-            let object: BTreeMap<String, &RawValue> = serde_json::from_slice(&json).ok()?;
-            let mut cells = object.iter().filter(|(key, _)| same_name(key, name));
-            if let Some(found) = cells.find_map(|(_, cell)| find(&serde_json::from_str::<String>(cell.get()).ok()?)) {
-                return Some(Some(found));
-            }
-            line.clear();
-        }
-        Some(None)
     }
 }
 

@@ -5,7 +5,7 @@
 //! files show whether a column is empty, so they are read if the recorded types conflict.
 
 use super::DatasetWriter;
-use super::notation::infer_written;
+use super::run_files::infer_written;
 use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
 use quipu_calc::table::columnar::same_name;
