@@ -1,9 +1,9 @@
 //! Commits a run: computes the new manifest, replaces the stored manifest by compare-and-swap, and publishes the run's
 //! files.
 
-use super::DatasetWriter;
 use super::enums::keeps_rows;
 use super::overlap::NearbyData;
+use super::{DatasetWriter, RunWarnings};
 use crate::dir::layout::{PRIVATE_DIR, commit_marker, partition_key, staged_path};
 use crate::dir::{COMMIT_TRIES_MAX, DatasetRun, Manifest, Selection, StoredFile, back_off, marked_runs};
 use crate::error::DatasetError;
@@ -27,7 +27,7 @@ struct Inventory {
 impl DatasetWriter {
     /// Checks that the directory's current contents allow this run, and returns warnings about them. Returns `None` if
     /// the run is already committed.
-    pub(super) fn check(&self) -> Result<Option<Vec<String>>, DatasetError> {
+    pub(super) fn check(&self) -> Result<Option<RunWarnings>, DatasetError> {
         let dir = &self.dir;
         let (seen, (nearby, private)) =
             dir.run_both(|| dir.manifest(), || dir.run_both(|| self.nearby_data(), || dir.list(Selection::Private)));
@@ -36,9 +36,13 @@ impl DatasetWriter {
             return Ok(None);
         }
         self.manifest_after(&manifest)?;
-        let mut warnings = self.check_overlap(&manifest, &nearby?)?;
-        warnings.extend(self.column_warning(&manifest));
-        warnings.extend(self.precision_warning(&manifest));
+        let nearby = nearby?;
+        let mut warnings = self.check_overlap(&manifest, &nearby)?;
+        if self.mode != CommitMode::Overwrite {
+            warnings.advisories.extend(dir.hide_restored(&manifest, &nearby.visible)?);
+        }
+        warnings.advisories.extend(self.column_warning(&manifest));
+        warnings.precision = self.precision_check(&manifest);
         // Workers test conditional writes themselves. If this client were killed during that test, no job would exist
         // to remove the test's object.
         if self.options.direct && !self.is_on_worker {
@@ -125,24 +129,26 @@ impl DatasetWriter {
         if old.has_aborted(&self.run.id) {
             return Err(self.dir.aborted(&self.run.id));
         }
-        let (mut run, mut old) = (self.run.clone(), old.clone());
+        let (mut run, mut new) = (self.run.clone(), old.clone());
         let is_alike = (old.format, &old.partition_by) == (format, &partition_by);
         if is_alike && keeps_rows(self.mode) {
-            run.share_date_order(&partition_by, &mut old.runs);
+            run.share_date_order(&partition_by, &mut new.runs);
         }
-        let replaced = match self.mode {
-            CommitMode::OverwritePartitions => run.files_beside(|file| file.rows > 0, &partition_by, &old.runs),
+        let replaced: HashSet<String> = match self.mode {
+            CommitMode::OverwritePartitions => {
+                run.files_beside(|file| file.rows > 0, &partition_by, &new.runs).into_iter().map(Into::into).collect()
+            }
             _ => HashSet::new(),
         };
         let replaces = |path: &str| self.mode == CommitMode::Overwrite || replaced.contains(path);
         let read = if self.mode.replaces_rows() { self.read.as_ref() } else { None };
-        if read.is_some_and(|read| old.has_changed(read, |file| replaces(&file.path))) {
+        if read.is_some_and(|read| new.has_changed(read, |file| replaces(&file.path))) {
             return Err(DatasetError::InvalidData {
                 message: format!("conflict: another commit has changed {} since this job read it", self.dir.root),
                 hint: Some("nothing was overwritten; run the command again, so that it reads the current rows"),
             });
         }
-        let mut new = Manifest { format, partition_by, ..old.clone() };
+        (new.format, new.partition_by) = (format, partition_by);
         match self.mode {
             _ if !old.has_dataset() => {}
             CommitMode::Create if is_alike && !old.partition_by.is_empty() => {
@@ -236,7 +242,7 @@ impl DatasetWriter {
     pub(super) fn type_conflict(&self, column: &str, old: &str, new: &str) -> DatasetError {
         let hint = if [old, new].contains(&"Utf8") {
             "nothing was appended; give the column the same type, with a conversion in --set or with --types; a column \
-             without values in CSV or NDJSON is taken as Utf8"
+             without values in CSV or NDJSON may be taken as Utf8"
         } else {
             "nothing was appended; give the column the same type, with a conversion in --set or with --types"
         };
@@ -310,6 +316,8 @@ impl DatasetWriter {
         // Check for overlaps here, because only now are the replaced partitions known. In an object store,
         // `WorkerRun::recheck` skips its own overlap check and relies on this one.
         let checks_overlap = self.mode.replaces_rows() || (self.is_on_worker && is_url(&self.dir.root));
+        // Other files never prevent an append.
+        self.lists_other_files = self.mode != CommitMode::Append;
         for tries in 0..COMMIT_TRIES_MAX {
             back_off(tries);
             let nearby = || (checks_overlap && tries == 0).then(|| self.nearby_data());
