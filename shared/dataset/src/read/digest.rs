@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 
-/// Bounds on the work for a path that has grown since the master checked it against the configured limits.
+/// Bounds the work for a path that has grown since the master checked it against the configured limits.
 const FILES_MAX: usize = 2_000_000;
-const FILE_BYTES_MAX: u64 = 4 << 30;
+/// Of a longer file, only the size and this many bytes are hashed. Tenants choose the files.
+const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Returns the digests of those directories, patterns and files among `paths` that can be read within `dirs`.
 pub fn listings(dirs: &SharedDirs, paths: Vec<String>) -> Listings {
@@ -26,7 +27,8 @@ fn digest(dirs: &SharedDirs, text: &str) -> Option<ListingDigest> {
     dirs.dir_of(path).ok()?;
     revalidate(path);
     let locations = if let Ok(file) = dirs.open(None, path) {
-        let hash = blake3::Hasher::new().update_reader(file.take(FILE_BYTES_MAX)).ok()?.finalize();
+        let size = file.metadata().ok()?.len().to_le_bytes();
+        let hash = blake3::Hasher::new().update(&size).update_reader(file.take(FILE_BYTES_MAX)).ok()?.finalize();
         digest.groups.insert(0, (1, short(hash)));
         vec![path.canonicalize().ok()?]
     } else {
