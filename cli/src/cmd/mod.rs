@@ -482,6 +482,29 @@ mod tests {
     }
 
     #[test]
+    fn no_option_receives_the_escape_of_a_minus_sign() {
+        let (root, mut built) = (Cli::command(), Cli::command());
+        built.build();
+        let mut pending = vec![(vec!["quipu"], &built)];
+        while let Some((path, command)) = pending.pop() {
+            pending.extend(command.get_subcommands().map(|own| ([&path[..], &[own.get_name()]].concat(), own)));
+            let escaped = |rest: &[&str]| argv::mark_formulas(path.iter().chain(rest).map(Into::into), &root);
+            if escaped(&["-1"])[path.len()] == "-1" {
+                continue;
+            }
+            for option in command.get_arguments() {
+                let longs = option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default());
+                let shorts = option.get_short().into_iter().chain(option.get_all_short_aliases().unwrap_or_default());
+                let shorts = shorts.flat_map(|short| [format!("-{short}"), format!("-q{short}")]);
+                for name in longs.map(|long| format!("--{long}")).chain(shorts) {
+                    let expected = if option.get_action().takes_values() { format!("{name}=-1") } else { name.clone() };
+                    assert_eq!(escaped(&[&name, "-1"])[path.len()], *expected, "{path:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
     fn leading_minus_is_escaped_only_where_a_formula_is_expected() {
         assert_eq!(marked(&["quipu", "eval", "--", "-2"]), [false; 4]);
         assert_eq!(marked(&["quipu", "job", "show", "-2"]), [false; 4]);

@@ -116,7 +116,7 @@ struct Changes {
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
     /// New priority for its jobs
-    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = crate::cmd::argv::priority)]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = parse::priority)]
     priority: Option<i8>,
 }
 

@@ -5,7 +5,7 @@ pub(crate) use crate::cmd::output_args::OutputArgs;
 use crate::cmd::lookup::LookupArgs;
 use crate::cmd::output_args::{DatasetArgs, LimitArgs};
 use crate::cmd::parse::{Definitions, Formulas, Named, Reductions, Renames, VarsOnly};
-use crate::cmd::{Context, argv, parse};
+use crate::cmd::{Context, parse};
 use crate::failure::Failure;
 use clap::{Args, ValueEnum};
 use quipu_calc::formula::{FunctionLibrary, add_needed, defined_name};
@@ -80,7 +80,7 @@ pub(crate) struct JobArgs {
 
     /// Priority from -100 to 100; higher runs first
     #[arg(
-        long, value_name = "N", default_value = "0", allow_negative_numbers = true, value_parser = crate::cmd::argv::priority
+        long, value_name = "N", default_value = "0", allow_negative_numbers = true, value_parser = parse::priority
     )]
     priority: i8,
 
@@ -364,7 +364,7 @@ pub(crate) struct RowArgs {
     /// Keep only groups for which this formula is true, such as 'sum(qty) > 50'
     ///
     /// It can read the keys, the results, and aggregates that are not in the output. It applies before --sort and --limit.
-    #[arg(long, value_name = "CONDITION", value_parser = argv::formula, requires = "by")]
+    #[arg(long, value_name = "CONDITION", requires = "by")]
     having: Option<String>,
 
     /// Remove duplicate rows, comparing these columns or formulas; with no keys or '*', compare the whole row
@@ -378,13 +378,13 @@ pub(crate) struct RowArgs {
     ///
     /// A key need not be in the output. Nulls come last. Ties keep the order of their keys or rows. Rows that do not
     /// fit in memory are sorted in temporary files in $TMPDIR.
-    #[arg(long, value_name = "KEY[:desc],..", value_parser = argv::sort_keys)]
+    #[arg(long, value_name = "KEY[:desc],..", value_parser = parse::formulas)]
     sort: Vec<Formulas>,
 
     /// Order the rows for window functions and --unique; without --sort, also sort the output; repeatable
     ///
     /// Keys are columns or formulas. Nulls come last, and ties keep the order of the input.
-    #[arg(long, value_name = "KEY[:desc],..", value_parser = argv::sort_keys)]
+    #[arg(long, value_name = "KEY[:desc],..", value_parser = parse::formulas)]
     order_by: Vec<Formulas>,
 
     /// Compute sum, mean, variance and stddev exactly, and round only the result

@@ -1,17 +1,16 @@
 //! Lets a formula that begins with a minus sign be a command-line argument.
 //!
 //! `quipu eval '-2^2' -O json` should work as typed. clap can accept values with a leading hyphen, but then treats
-//! `-Ojson` as a value too. So an argument that can't be an option gets a prefix character before clap sees it, and the
-//! value parsers strip the prefix.
+//! `-Ojson` as a value too. So an argument that can't be an option is rewritten before clap sees it. An option's value is
+//! joined to the option with `=`. A positional argument gets a prefix character, which its value parser strips.
 
-use quipu_run::parse::ValueError;
 use std::ffi::OsString;
 
 /// The prefix that hides an argument's leading hyphen from clap. It is a control character, which users do not type.
 const MARK: char = '\u{1}';
 const COMMANDS: [&str; 6] = ["eval", "map", "sweep", "sample", "explain", "fmt"];
 
-/// Prefixes [`MARK`] to the arguments that begin with a hyphen but are not options of the command.
+/// Escapes the arguments that begin with a hyphen but are not options of the command.
 pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap::Command) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     let Some(at) = arguments.iter().position(|a| COMMANDS.iter().any(|c| a == c)) else { return arguments };
@@ -28,8 +27,21 @@ pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap:
     let command = arguments.get(at + 1).and_then(|next| command.find_subcommand(next)).unwrap_or(command);
     let options = || command.get_arguments().chain(root.get_arguments());
     let is_short = |c: char| c == 'h' || c == 'V' || options().any(|option| option.get_short() == Some(c));
-    for argument in arguments[at + 1..].iter_mut().take_while(|a| *a != "--") {
-        let Some(text) = argument.to_str() else { continue };
+    let awaits_value = |word: &str| {
+        let valued = || options().chain(parent.get_arguments()).filter(|option| option.get_action().takes_values());
+        if let Some(long) = word.strip_prefix("--") {
+            return valued().any(|own| {
+                own.get_long() == Some(long) || own.get_all_aliases().is_some_and(|all| all.contains(&long))
+            });
+        }
+        // In a cluster such as `-qo`, the first option with a value takes the rest of the word.
+        let takes_value = |c: char| valued().any(|own| own.get_short() == Some(c));
+        word.starts_with('-') && word.split_once(takes_value).is_some_and(|(_, value)| value.is_empty())
+    };
+    let mut has_ended = false;
+    for argument in arguments.split_off(at + 1) {
+        has_ended |= argument == "--";
+        let text = argument.to_str().unwrap_or_default();
         let option = match text.strip_prefix('-') {
             // A lone `-` is a file name, and not a formula.
             None | Some("") => true,
@@ -40,8 +52,10 @@ pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap:
                 None => (rest.starts_with(is_short) && !is_call(rest)) || (rest == "o" && outer.is_some()),
             },
         };
-        if !option {
-            *argument = format!("{MARK}{text}").into();
+        match arguments.last_mut() {
+            _ if option || has_ended => arguments.push(argument),
+            Some(last) if last.to_str().is_some_and(awaits_value) => last.push(format!("={text}")),
+            _ => arguments.push(format!("{MARK}{text}").into()),
         }
     }
     arguments
@@ -69,18 +83,6 @@ pub fn formula(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(text.strip_prefix(MARK).unwrap_or(text).to_owned())
 }
 
-/// Parses sort keys. The first key may begin with a minus sign.
-pub(crate) fn sort_keys(text: &str) -> Result<quipu_run::parse::Formulas, ValueError> {
-    quipu_run::parse::formulas(misplaced(text).unwrap_or(text))
-}
-
-/// Parses a priority. A negative priority arrives with the [`MARK`] prefix, like a formula that begins with a minus
-/// sign.
-pub fn priority(text: &str) -> Result<i8, ValueError> {
-    let Ok(text) = formula(text);
-    quipu_run::parse::priority(&text)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -89,6 +91,5 @@ mod tests {
     fn value_parsers_strip_the_prefix_that_escapes_a_minus_sign() {
         assert_eq!(formula("\u{1}-2").unwrap(), "-2");
         assert_eq!(formula("2").unwrap(), "2");
-        assert_eq!(priority("\u{1}-5"), Ok(-5));
     }
 }

@@ -107,7 +107,7 @@ pub struct SampleJob {
     ///
     /// The condition is tested at 65536, 131072, .. draws, and must hold in every group. The output equals that of a run
     /// with that number of draws.
-    #[arg(long, value_name = "CONDITION", value_parser = argv::formula)]
+    #[arg(long, value_name = "CONDITION")]
     until: Option<String>,
 
     /// Give each draw's share of the formula's variance: its first-order and total Sobol index, with errors

@@ -143,7 +143,7 @@ pub struct RetryArgs {
 #[derive(Debug, Args)]
 pub struct SetArgs {
     /// Priority from -100 to 100; higher runs first
-    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = crate::cmd::argv::priority)]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = crate::cmd::parse::priority)]
     priority: i8,
     #[command(flatten)]
     jobs: SelectArgs,
