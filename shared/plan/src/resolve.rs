@@ -63,6 +63,7 @@ impl TableOpener {
             let opened = self.open(input, self.table_use(spec, sources, &lookups, hints))?;
             self.match_keys(spec, &opened, &mut lookups);
             self.observer.opened(&opened);
+            opened.advisories.iter().for_each(|text| self.observer.advise(text));
             opened.warnings.iter().for_each(|warning| self.observer.warn(warning));
             name_replaced_columns(spec, &opened.schema)?;
             bind_nulls(spec, &opened.schema, &sources.null_as)?;
@@ -105,6 +106,9 @@ impl TableOpener {
         let (Some(sink), dirs) = (&spec.sink, &self.storage.folders) else { return };
         if spec.commit.is_some_and(|commit| commit.mode.replaces_rows()) {
             spec.output_read = DatasetVersion::oldest_read(tables.versions(), &sink.folder, dirs);
+        }
+        if let Some(table) = &tables.table {
+            table.type_empty_columns(spec, &self.storage, &self.limits.formula);
         }
         spec.copied_group_rows = copied_group_rows(spec, dirs, &self.limits.formula);
     }
