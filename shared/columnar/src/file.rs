@@ -10,9 +10,11 @@ use super::{ColumnarSchema, FOOTER_BYTES_MAX};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, OffsetSizeTrait};
 use arrow_schema::{DataType, Schema, SchemaRef};
+use parquet::file::statistics::Statistics;
 use quipu_pages::Source;
 use quipu_spec::job::{TableFormat, TableSchema};
-use quipu_table_base::TableError;
+use quipu_table_base::cell::EXACT_INT_MAX;
+use quipu_table_base::{TableError, same_name};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -104,6 +106,31 @@ impl ColumnarFile {
             ColumnarFormat::Arrow(file) => &file.starts,
         };
         starts.get(starts.partition_point(|start| *start < row)).copied().unwrap_or(self.rows())
+    }
+
+    /// Returns the columns of doubles that hold only nulls according to Parquet's statistics. pandas writes a column
+    /// without values so, whatever type it has in other files.
+    pub fn null_floats(&self) -> Vec<usize> {
+        let Some(file) = self.parquet() else { return Vec::new() };
+        let column = |leaf: usize| file.leaves().get_column_root_idx(leaf);
+        let is_null = |leaf: &usize| {
+            let nulls = |group| file.footer.statistics(group, *leaf)?.null_count_opt();
+            let mut groups = file.footer.row_groups.groups.iter().enumerate();
+            self.types().fields().get(column(*leaf)).is_some_and(|field| *field.data_type() == DataType::Float64)
+                && groups.all(|(group, (rows, _))| *rows == 0 || nulls(group) == Some(rows.unsigned_abs()))
+        };
+        (0..file.leaves().num_columns()).filter(is_null).map(column).collect()
+    }
+
+    /// Returns whether Parquet's statistics show that the column `name` has ints beyond those that floats hold exactly.
+    pub fn has_long_ints(&self, name: &str) -> bool {
+        let Some(file) = self.parquet() else { return false };
+        let column = self.types().fields().iter().position(|field| same_name(field.name(), name));
+        let Some(leaf) = column.and_then(|column| file.leaf_of(column)) else { return false };
+        (0..file.footer.row_groups.groups.len()).any(|group| {
+            let Some(Statistics::Int64(own)) = file.footer.statistics(group, leaf) else { return false };
+            own.min_opt().into_iter().chain(own.max_opt()).any(|bound| bound.unsigned_abs() > EXACT_INT_MAX)
+        })
     }
 
     /// Returns the file's length.

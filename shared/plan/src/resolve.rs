@@ -6,10 +6,12 @@ use crate::lookups::{OpenLookups, keep_text_keys};
 use crate::{OpenTable, PlanError, TableOpener};
 use quipu_api::workbook::EmptyColumns;
 use quipu_calc::formula::Conjuncts;
-use quipu_calc::totals::has_earlier_pass;
+use quipu_calc::program::JobProgram;
+use quipu_calc::totals::{has_earlier_pass, with_placeholders};
 use quipu_calc::windows::reads_row_number;
 use quipu_dataset::{DatasetVersion, TableUse, copied_group_rows};
 use quipu_spec::error::Code;
+use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat, Scalar, TableFormat, TableSchema};
 use quipu_spec::query::JobSources;
 use std::collections::BTreeMap;
@@ -60,7 +62,15 @@ impl TableOpener {
         let mut table = points.map(|points| self.open_and_warn(points, typed)).transpose()?;
         let mut lookups = self.open_lookups(spec, &sources.lookups, input)?;
         if let Some(input) = input {
-            let opened = self.open(input, self.table_use(spec, sources, &lookups, hints))?;
+            let usage = || self.table_use(spec, sources, &lookups, hints);
+            let mut opened = self.open(input, usage())?;
+            if opened.has_other_schema
+                && !self.compiles(spec, sources, &opened, &lookups)
+                && let Ok(other) = self.open(input, TableUse { wants_other_schema: true, ..usage() })
+                && self.compiles(spec, sources, &other, &lookups)
+            {
+                opened = other;
+            }
             self.match_keys(spec, &opened, &mut lookups);
             self.observer.opened(&opened);
             opened.advisories.iter().for_each(|text| self.observer.advise(text));
@@ -80,6 +90,22 @@ impl TableOpener {
             table.untyped_columns(schema).iter().for_each(|warning| self.observer.warn(warning));
         }
         Ok(JobTables { table, lookups })
+    }
+
+    /// Returns whether the job compiles with the schema of `table`.
+    fn compiles(&self, spec: &JobSpec, sources: &JobSources, table: &OpenTable, lookups: &OpenLookups) -> bool {
+        let (mut spec, limits) = (spec.clone(), &self.limits.formula);
+        if let JobKind::Map { schema, .. } = &mut spec.kind {
+            schema.clone_from(&table.schema);
+        }
+        if name_replaced_columns(&mut spec, &table.schema).is_err()
+            || bind_nulls(&mut spec, &table.schema, &sources.null_as).is_err()
+        {
+            return false;
+        }
+        fit_empty_columns(&mut spec, &table.empty, lookups, limits);
+        with_placeholders(&spec, limits)
+            .is_ok_and(|(job, _)| JobProgram::compile(&job.shard_spec(), limits, TierChoice::Auto).is_ok())
     }
 
     fn table_use(&self, spec: &JobSpec, sources: &JobSources, lookups: &OpenLookups, hints: &ResolveHints) -> TableUse {

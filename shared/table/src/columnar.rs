@@ -27,7 +27,9 @@ pub fn infer_columnar(format: TableFormat, source: Source) -> Result<Inferred, T
 /// # Errors
 /// As [`infer_types`].
 pub fn infer_file(file: &ColumnarFile) -> Result<Inferred, TableError> {
-    Ok(inferred(file.schema()?, file.rows()))
+    let mut own = inferred(file.schema()?, file.rows());
+    own.stored.null_floats = file.null_floats();
+    Ok(own)
 }
 
 /// Builds the schema that formulas see from a file's Arrow types and row count.
@@ -48,6 +50,7 @@ fn inferred(ColumnarSchema { schema, notes, warnings }: ColumnarSchema, rows: u6
         warnings,
         moments: Vec::new(),
         sample: Default::default(),
+        stored: Default::default(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod clock_times;
 mod evidence;
+mod excluded;
 mod later_rows;
 mod reading;
 mod recorded;
@@ -71,6 +72,18 @@ pub struct Inferred {
     pub(super) moments: Vec<Option<MomentKind>>,
     /// The statistics of the sampled rows, from which the types of a text table were inferred.
     pub(super) sample: TextSample,
+    pub(super) stored: StoredFacts,
+}
+
+/// What is known about the columns of a columnar table besides their types.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct StoredFacts {
+    /// The columns of a file that are floats, but hold only nulls.
+    pub(crate) null_floats: Vec<usize>,
+    /// The columns of a dataset whose 32-bit floats are widened, each with a file that has such floats.
+    pub(crate) widened: Vec<(usize, String)>,
+    /// The texts of the warnings that a column's common type may round.
+    pub(crate) roundings: Vec<String>,
 }
 
 /// The statistics and diagnostics that inference keeps from the first rows of a text file.
@@ -85,7 +98,7 @@ pub(super) struct TextSample {
     file_notes: usize,
     /// The string columns that look like numbers or dates, as pairs of a variable name and a hint on how to parse the
     /// column as numbers or dates.
-    hints: Vec<(String, String)>,
+    pub(crate) hints: Vec<(String, String)>,
     /// Warnings that apply only if a job sorts by the warning's column.
     pub(crate) order_doubts: Vec<TableWarning>,
     /// The headers of the columns whose numbers are stored as text.
@@ -132,6 +145,11 @@ impl Inferred {
     /// Returns the headers of the columns whose numbers are stored as text, whichever type they were given.
     pub fn stored_as_text(&self) -> &[String] {
         &self.sample.stored_as_text
+    }
+
+    /// Returns the columns of a Parquet file that are floats, but hold only nulls.
+    pub fn null_floats(&self) -> &[usize] {
+        &self.stored.null_floats
     }
 
     /// Records the notes, warnings and hints of a column.
@@ -464,6 +482,7 @@ fn finish(
         notes,
         warnings: Vec::new(),
         moments: Vec::new(),
+        stored: StoredFacts::default(),
     };
     inferred.add_columns(headers.into_iter().zip(variables).collect(), evidence);
     inferred

@@ -13,10 +13,10 @@ use quipu_calc::table::dataset::{
     OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, common_text_type, given_type, in_parallel, respell_keys,
     respelled_keys, unite,
 };
-use quipu_calc::table::{INFER_ROWS_MAX, Inferred, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
+use quipu_calc::table::{ColumnRole, INFER_ROWS_MAX, Inferred, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
 use quipu_spec::dataset::{PartLocation, directory_of};
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,6 +28,9 @@ const ROWS_OF_EACH: u64 = 100;
 /// contain some.
 const SEARCHED_ROWS_MAX: u64 = 1 << 20;
 const SEARCHED_FILES_MAX: usize = 32;
+/// Limits on the excluded files that are consulted for a schema, and on the size of the temporary copy of each.
+const CONSULTED_FILES_MAX: usize = 4;
+const CONSULTED_COPY_BYTES_MAX: u64 = 8 << 20;
 /// Bytes per read while a file is copied.
 const COPIED_AT_ONCE: usize = 1 << 20;
 
@@ -43,6 +46,7 @@ pub(super) struct InferredTable {
     /// The versions of the datasets that the parts belong to.
     pub(super) versions: Vec<DatasetVersion>,
     pub(super) advisories: Vec<String>,
+    pub(super) has_other_schema: bool,
 }
 
 impl PartReader<'_> {
@@ -78,7 +82,11 @@ impl PartReader<'_> {
         inferred.warnings.splice(..0, warnings.map(|text| TableWarning { column: None, text }));
         self.remark_on_times(&parts, &mut inferred)?;
         self.warn_of_merged_keys(&parts, &mut inferred)?;
-        Ok(InferredTable { parts, inferred, versions, advisories })
+        self.warn_of_types(&parts, &files, &columns, &mut inferred);
+        let has_null_key = (0..columns.len()).any(|index| files.iter().all(|(_, values)| values[index].is_none()));
+        let has_other_schema =
+            (has_null_key || parts.len() < files.len()) && files.iter().all(|(file, _)| may_reread(file));
+        Ok(InferredTable { parts, inferred, versions, advisories, has_other_schema })
     }
 
     /// Unites several files. `is_mixed` is whether a dataset is read together with other files.
@@ -118,10 +126,39 @@ impl PartReader<'_> {
         let is_text_dataset = !is_mixed && !named[0].1.schema.format.is_columnar();
         let must_agree = |column: &TableColumn| is_read(column) && !(is_text_dataset && written.agree_on(&column.name));
         let options = UnionOptions { types: &types, is_read: &must_agree, replaced_nulls: &usage.replaced_nulls };
-        let mut united = unite(&named, columns, options)?;
-        if is_mixed && !united.schema.format.is_columnar() {
-            keep_misread_as_text(&mut united, &named, written)?;
-        }
+        let unite_with = |others: &[InferredPart], options| -> Result<_, DatasetError> {
+            let others = others.iter().map(|(ready, own)| (ready.part.name.as_str(), &**own));
+            let all = Vec::from_iter(named.iter().copied().chain(others));
+            let mut united = unite(&all, columns, options)?;
+            if is_mixed && !united.schema.format.is_columnar() {
+                keep_misread_as_text(&mut united, &all, written)?;
+            }
+            Ok(united)
+        };
+        let excluded = || self.sample_excluded(files, &kept, named[0].1, written);
+        let mut united = match unite_with(&[], options) {
+            own if count == listed => own?,
+            Ok(mut own) if !usage.wants_other_schema => {
+                let mut unsettled = own.unsettled_columns(&named, &types);
+                unsettled.retain(|index| {
+                    let column = &own.schema.columns[*index];
+                    let has = |role| usage.has(role, column);
+                    if own.schema.format.is_columnar() {
+                        has(ColumnRole::Calculated) || has(ColumnRole::Compared)
+                    } else {
+                        usage.parses(column) || has(ColumnRole::Sorted)
+                    }
+                });
+                if !unsettled.is_empty()
+                    && let Ok(wider) = unite_with(&excluded(), UnionOptions { is_read: &|_| false, ..options })
+                {
+                    unsettled.into_iter().for_each(|index| own.settle(index, &wider));
+                }
+                own
+            }
+            // The job or `--types` may need a column that only excluded files have.
+            own => unite_with(&excluded(), options).or(own)?,
+        };
         united.warnings.extend(skipped.into_iter().chain(check_related(&named)?));
         if count < listed {
             united.notes.insert(0, format!("--where leaves {count} of {listed} files to read"));
@@ -135,6 +172,59 @@ impl PartReader<'_> {
             }
         }
         Ok((parts, united))
+    }
+
+    /// Infers the schemas of a few of the `files` that are not `kept`, evenly spaced from the first to the last. Skips
+    /// those that are unreadable, need a large copy, or have another format than `model`.
+    fn sample_excluded(
+        &self,
+        files: &[Valued],
+        kept: &[Valued],
+        model: &Inferred,
+        written: &WrittenTypes,
+    ) -> Vec<InferredPart> {
+        let kept: HashSet<_> = kept.iter().map(|(file, _)| &file.name).collect();
+        let excluded = Vec::from_iter(files.iter().filter(|(file, _)| !kept.contains(&file.name)));
+        let spaced = |step| step * excluded.len().saturating_sub(1) / (CONSULTED_FILES_MAX - 1);
+        let copied = self.copied.load(Ordering::Relaxed);
+        let spent = self.options.limits.table_copy_bytes_max.saturating_sub(CONSULTED_COPY_BYTES_MAX).max(copied);
+        let look = |index: usize| {
+            let (file, values) = excluded.get(index).filter(|(file, _)| may_reread(file))?;
+            self.copied.store(spent, Ordering::Relaxed);
+            let mut ready = self.prepare(file, values.clone(), false).ok()?;
+            let mut own = self.infer_part(&mut ready, ROWS_OF_EACH).ok()??;
+            ready.copy = None;
+            Arc::make_mut(&mut own).warnings.clear();
+            let is_alike = (own.schema.format, own.schema.delimiter) == (model.schema.format, model.schema.delimiter);
+            (is_alike && !folded_names(&own).is_disjoint(&folded_names(model))).then_some((ready, own))
+        };
+        let indexes: BTreeSet<_> = (0..CONSULTED_FILES_MAX).map(spaced).collect();
+        let mut parts = Vec::from_iter(indexes.into_iter().filter_map(look));
+        self.copied.store(copied, Ordering::Relaxed);
+        restore_types(&mut parts, written);
+        parts
+    }
+
+    /// Warns where the job's result depends on the common type of a column, or on the type of a partition column.
+    fn warn_of_types(&self, parts: &[ReadyPart], files: &[Valued], keys: &[PathColumn], table: &mut Inferred) {
+        let (usage, types) = (&self.options.usage, self.options.types_text());
+        table.warn_of_widened_floats(&usage.roles, &usage.comparisons, &types);
+        if let (Some(dropped), false) = (&usage.copies_all_but, usage.types_all) {
+            table.confirm_rounding(|name| {
+                let is_rounded = |ready| self.read_footer(ready, |file| Ok(file.has_long_ints(name))).unwrap_or(false);
+                !dropped.iter().any(|own| same_name(own, name)) && parts.iter().take(SEARCHED_FILES_MAX).any(is_rounded)
+            });
+        }
+        for (index, PathColumn(key)) in keys.iter().enumerate().filter(|(_, key)| key.0.ty == ColumnType::String) {
+            let is_declared = given_type(&types, &key.name).is_some()
+                || self.options.file_column.as_ref() == Some(&key.name)
+                || parts.iter().all(|ready| self.written.get(&ready.part.name, &key.name) == Some(key.ty));
+            if !is_declared {
+                let texts = files.iter().filter_map(|(_, values)| values[index].as_deref()).collect();
+                let kept = parts.iter().filter_map(|ready| ready.part.values[index].as_deref()).collect();
+                table.warn_of_text_key(key, (&texts, &kept), &usage.roles, &usage.comparisons);
+            }
+        }
     }
 
     /// Returns whether a formula or `--select` names the column.
@@ -276,6 +366,8 @@ impl PartReader<'_> {
                     common_text_type(one, other).filter(|ty| one == other || *ty != ColumnType::String)
                 })
             });
+            let is_text = values.is_empty() && self.options.usage.wants_other_schema;
+            let agreed = agreed.or(is_text.then_some(ColumnType::String));
             let restored = if given_type(&types, key).is_none() { agreed } else { None };
             let restored = restored.map(|ty| PathColumn(TableColumn { ty, ..inferred.0.clone() }));
             restored.filter(|column| values.iter().all(|text| column.value(Some(text)).is_ok())).unwrap_or(inferred)
@@ -355,6 +447,15 @@ impl PartReader<'_> {
 /// Returns whether the file's path has a partition directory with this key, in any letter case.
 fn is_below(file: &FoundFile, key: &str) -> bool {
     file.is_below(key) || file.partitions().iter().any(|(own, _)| same_name(own, key))
+}
+
+/// Returns whether a file can be read twice, unlike a pipe.
+fn may_reread(file: &FoundFile) -> bool {
+    match &file.origin {
+        FileOrigin::Stdin => false,
+        FileOrigin::Path { path, may_be_link } => !may_be_link || path.is_file(),
+        FileOrigin::Object(_) => true,
+    }
 }
 
 fn folded_names(part: &Inferred) -> BTreeSet<String> {

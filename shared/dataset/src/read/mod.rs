@@ -98,6 +98,9 @@ pub struct OpenDataset {
     pub advice: Option<String>,
     /// Whether all files of the table are spreadsheets.
     pub is_spreadsheet: bool,
+    /// Whether opening the table with [`TableUse::wants_other_schema`] may give another schema. That schema includes some
+    /// of the files that the job's condition excludes, and its partition columns without values are strings.
+    pub has_other_schema: bool,
     /// Pairs of a column's variable name and a hint. For a string column that looks like numbers or dates, the hint
     /// says how to read it as that type.
     hints: Vec<(String, String)>,
@@ -146,7 +149,8 @@ impl UnfinishedCopy {
 
 impl OpenDataset {
     fn read(paths: &[PathBuf], mut reader: PartReader<'_>) -> Result<Self, DatasetError> {
-        let InferredTable { parts: mut ready, inferred, versions, advisories } = reader.table(paths)?;
+        let InferredTable { parts: mut ready, inferred, versions, advisories, has_other_schema } =
+            reader.table(paths)?;
         let PartReader { options, storage, .. } = reader;
         let usage = &options.usage;
         let name = if let [one] = &ready[..] { one.part.name.clone() } else { format!("{} files", ready.len()) };
@@ -213,6 +217,7 @@ impl OpenDataset {
             advisories,
             advice,
             is_spreadsheet,
+            has_other_schema,
             hints,
             stored_as_text,
             types,

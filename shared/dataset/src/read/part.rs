@@ -373,7 +373,7 @@ impl<'a> PartReader<'a> {
     }
 
     /// Opens a columnar file, and returns what `read` finds in its footer.
-    fn read_footer<T>(
+    pub(super) fn read_footer<T>(
         &self,
         ready: &ReadyPart,
         read: impl FnOnce(&ColumnarFile) -> Result<T, TableError>,
@@ -403,8 +403,10 @@ impl<'a> PartReader<'a> {
     fn shared_schema(&self, format: TableFormat, file: &ColumnarFile) -> Result<Arc<Inferred>, TableError> {
         // Merging schemas only needs to know whether a file has rows, so files of different lengths can share a schema.
         let rows_seen = file.rows().min(1);
+        let null_floats = file.null_floats();
         if let Some((types, known)) = &*self.latest.lock()
             && (known.schema.format, known.rows_seen, types) == (format, rows_seen, file.types())
+            && known.null_floats() == null_floats
         {
             return Ok(Arc::clone(known));
         }

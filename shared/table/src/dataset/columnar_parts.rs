@@ -5,12 +5,12 @@ use super::slices::PartSlice;
 use super::{PartBytes, PartSlices};
 use crate::TableError;
 use crate::read::scalar_of;
-use arrow_schema::SchemaRef;
+use arrow_schema::{DataType, SchemaRef};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_columnar::{ColumnOrigin, ColumnarFile, ColumnarReader, FileSlice, KeptPages, RowsRequest, unpack};
 use quipu_kernel::memory::RunMemory;
-use quipu_spec::job::TableSchema;
+use quipu_spec::job::{ColumnType, TableSchema};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -111,10 +111,16 @@ impl ShardFiles {
                 other.insert(FileLayout { types: Arc::clone(types), constants, positions })
             }
         };
+        let is_null = |column: usize, position: usize| match (
+            types.field(position).data_type(),
+            self.schema.columns[column].ty,
+        ) {
+            (DataType::Float64, ColumnType::Float | ColumnType::Decimal(_)) => false,
+            (DataType::Float64, _) => file.null_floats().contains(&position),
+            (stored, _) => stored.is_null(),
+        };
         let origin = |column: &usize| match positions.get(*column) {
-            Some(Some(position)) if !types.field(*position).data_type().is_null() => {
-                Ok(ColumnOrigin::Stored(*position))
-            }
+            Some(Some(position)) if !is_null(*column, *position) => Ok(ColumnOrigin::Stored(*position)),
             _ => {
                 let text = column.checked_sub(positions.len()).and_then(|at| slice.part.values.get(at)?.as_deref());
                 scalar_of(&self.schema.columns[*column], text).map(ColumnOrigin::Constant)

@@ -6,6 +6,7 @@
 //! to the dataset's columns. Within one process, a [`TextScan`] does both for local text files, in one pass.
 
 mod columnar_parts;
+mod doubts;
 mod index;
 pub mod range_index;
 mod records;
@@ -21,6 +22,7 @@ mod union;
 mod written;
 
 pub use crate::infer::declare_type;
+pub use doubts::Comparison;
 pub use index::{DatasetIndex, JoinedPart};
 pub use quipu_columnar::may_append;
 pub use quipu_table_base::names::given_type;

@@ -2,7 +2,7 @@
 
 use super::schema::{PathColumn, numbered};
 use crate::cell::MomentKind;
-use crate::infer::unite_spellings;
+use crate::infer::{StoredFacts, unite_spellings};
 use crate::{Inferred, NOTES_MAX, TableError, TableWarning, arrow_schema, check_schema, names};
 use arrow_schema::{DataType, Field, TimeUnit};
 use quipu_columnar::{
@@ -47,11 +47,39 @@ struct United<'p> {
     conflict: Option<String>,
     /// The warning message if conversion to the files' common type may change values.
     caveat: Option<String>,
+    /// The first file that stores the column as 32-bit floats.
+    float32_in: Option<&'p str>,
 }
 
 impl<'p> United<'p> {
     fn new(column: &TableColumn, name: &'p str, typed_by: Option<&'p str>, stored: Option<Field>) -> Self {
-        Self { name, typed_by, ty: column.ty, moments: None, stored, parts: 0, conflict: None, caveat: None }
+        let float32_in =
+            if stored.as_ref().map(Field::data_type) == Some(&DataType::Float32) { typed_by } else { None };
+        Self {
+            name,
+            typed_by,
+            ty: column.ty,
+            moments: None,
+            stored,
+            parts: 0,
+            conflict: None,
+            caveat: None,
+            float32_in,
+        }
+    }
+
+    fn is_double(&self) -> bool {
+        self.stored.as_ref().is_some_and(|field| *field.data_type() == DataType::Float64)
+    }
+
+    /// Returns whether this column overrules the type `other` of a file that has no value in it. It does if they
+    /// conflict, or if a file without rows would change the column's numbers.
+    fn overrules(&self, other: &Field, has_rows: bool, types: &str) -> bool {
+        let Some(own) = &self.stored else { return false };
+        let both = common_field(own, other, &|_, _| String::new());
+        let changes_numbers = *both.data_type() == DataType::Float64
+            && (self.float32_in.is_some() || caveat(own.data_type(), other.data_type()).is_some());
+        conflict_in(&both).is_some() || (changes_numbers && !has_rows && names::given_type(types, self.name).is_none())
     }
 
     fn join(&mut self, other: Self, types: &str) {
@@ -62,6 +90,7 @@ impl<'p> United<'p> {
             }
             return;
         };
+        self.float32_in = self.float32_in.or(other.float32_in);
         let (name, given) = (self.name, names::given_type(types, self.name));
         let differ = |verb: &str, one: &dyn ToString, two: &dyn ToString| {
             format!("column {name:?} {verb} {} in {first} and {} in {second}", one.to_string(), two.to_string())
@@ -162,6 +191,30 @@ fn united_columns<'p>(
     spellings: &Spellings<'p>,
     types: &str,
 ) -> Result<Vec<United<'p>>, TableError> {
+    let all = joined_columns(parts, spellings, types, &|_, _, _| false)?;
+    let is_mixed = |column: &United<'_>| {
+        (column.is_double() && (column.caveat.is_some() || column.float32_in.is_some()))
+            || column.stored.as_ref().and_then(conflict_in).is_some()
+    };
+    if !all.iter().any(is_mixed) {
+        return Ok(all);
+    }
+    // The type of a column without values is often only its writer's default.
+    let filled = joined_columns(parts, spellings, types, &|_, _, _| true)?;
+    joined_columns(parts, spellings, types, &|index, field, has_rows| {
+        let column = &filled[index];
+        column.typed_by.is_some() && column.overrules(field, has_rows, types)
+    })
+}
+
+/// Joins the columns of all parts. `is_ignored` decides whether the stored type of a column without values counts. It
+/// gets the column's index in the result, that type, and whether the file has rows.
+fn joined_columns<'p>(
+    parts: &[NamedPart<'p>],
+    spellings: &Spellings<'p>,
+    types: &str,
+    is_ignored: &dyn Fn(usize, &Field, bool) -> bool,
+) -> Result<Vec<United<'p>>, TableError> {
     let (mut columns, mut positions) = (Vec::<United<'p>>::new(), HashMap::new());
     for run in alike(parts) {
         let (name, part) = run[0];
@@ -171,11 +224,15 @@ fn united_columns<'p>(
         for (position, key) in numbered(names_of(part).map(|name| spellings.resolve(name))).enumerate() {
             let stored =
                 stored.as_ref().map(|types| types.field(position).clone().with_name(key.0).with_nullable(true));
-            let typed_by = part.empty.binary_search(&position).is_err().then_some(name);
+            let united = *positions.entry(key).or_insert(columns.len());
+            let lacks_values =
+                run.iter().all(|(_, own)| own.rows_seen == 0 || own.null_floats().binary_search(&position).is_ok());
+            let is_untyped =
+                lacks_values && stored.as_ref().is_some_and(|field| is_ignored(united, field, with_rows > 0));
+            let typed_by = (!is_untyped && part.empty.binary_search(&position).is_err()).then_some(name);
             let moments = part.moments.get(position).copied().flatten();
             let column = United::new(&part.schema.columns[position], key.0, typed_by, stored);
             let column = United { moments, parts: with_rows, ..column };
-            let united = *positions.entry(key).or_insert(columns.len());
             match columns.get_mut(united) {
                 Some(known) => known.join(column, types),
                 None => columns.push(column),
@@ -279,6 +336,11 @@ fn unite_types(
     let part_types = || Vec::from_iter(alike(parts).filter_map(|run| arrow_schema(&run[0].1.schema).ok()?));
     let arrow = format.is_columnar().then(|| encode_types(&united_types(&part_types(), stored())));
     let warnings = united_warnings(parts, (&united[..file_columns], &columns), &spellings, replaced_nulls);
+    let mut facts = StoredFacts::default();
+    for (index, column) in united.iter().enumerate().filter(|(_, column)| column.is_double()) {
+        facts.widened.extend(column.float32_in.map(|file| (index, file.to_owned())));
+        facts.roundings.extend(column.caveat.clone());
+    }
     let mut inferred = Inferred {
         schema: TableSchema { format, delimiter, columns, arrow },
         rows_seen: parts.iter().fold(0, |rows, (_, part)| rows.saturating_add(part.rows_seen)),
@@ -288,6 +350,7 @@ fn unite_types(
         warnings,
         moments: Vec::new(),
         sample: Default::default(),
+        stored: facts,
     };
     inferred.apply_types(types)?;
     // `--types` may have appended columns for further JSON-lines keys, so move the partition columns back to the end.

@@ -117,5 +117,6 @@ fn adjust<'t>(
             .collect(),
         moments,
         sample: TextSample::default(),
+        stored: Default::default(),
     }
 }

@@ -23,7 +23,8 @@ pub(crate) fn plain_number<T>(spelling: Spelling, cell: &[u8], parse: impl FnOnc
 }
 
 pub(crate) fn int(spelling: Spelling, cell: &[u8]) -> Option<i64> {
-    plain_number(spelling, cell, parse_int)
+    // Inference takes `-0` for a float, but it fits a column of ints.
+    plain_number(spelling, cell, parse_int).or_else(|| (crate::cell::trim(cell) == b"-0").then_some(0))
 }
 
 pub(crate) fn float(spelling: Spelling, cell: &[u8]) -> Option<f64> {

@@ -210,7 +210,16 @@ def metadata() -> None:
     pq.write_table(table, "metadata/geo.parquet")
 
 
+def drift() -> None:
+    write("drift/added/p=1/a.parquet", {"x": [7, 9], "n": pa.nulls(2)})
+    write("drift/added/p=2/a.parquet", {"x": [7.5], "y": [1], "n": [2.5]})
+    for p, width, count, unit in [(1, "float32", 5, "s"), (2, "float64", 5000, "ms")]:
+        write(f"drift/floats/p={p}/a.parquet", {"x": pa.array([0.1, 1.1], width)})
+        write(f"drift/units/p={p}/a.parquet", {"x": pa.array([count], pa.duration(unit))})
+
+
 if __name__ == "__main__":
     os.chdir(Path(__file__).parent)
     for step in (times, checksums, old_writers, big_endian, pairs, float32, encodings, copies, logical_types, metadata):
         step()
+    drift()

@@ -1,0 +1,129 @@
+//! Warnings about the column types of a dataset that apply only to some uses of a column.
+
+use super::given_type;
+use crate::cell::{MomentKind, is_long_int, parse_float};
+use crate::{ColumnRole, ColumnRoles, Inferred, TableWarning, words};
+use quipu_kernel::calendar::parse_timestamp;
+use quipu_spec::job::{ColumnType, TableColumn};
+use quipu_table_base::same_name;
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+/// A comparison of a name with a literal. It is found in a formula's text, because types are not known yet.
+#[derive(Clone, Debug)]
+pub struct Comparison {
+    name: String,
+    /// The order of the name's value to the literal for which the outcome differs from that of the other two orders.
+    order: Ordering,
+    literal: String,
+    is_text: bool,
+}
+
+impl Comparison {
+    /// Returns the comparisons such as `x < 1.5` and `"a" == x` in `formula`.
+    pub fn find(formula: &str) -> Vec<Self> {
+        const SIGNS: [char; 4] = ['<', '>', '=', '!'];
+        const QUOTES: [char; 2] = ['"', '\''];
+        let ends_number = |c: char| !(c.is_alphanumeric() || ".-".contains(c));
+        let order = |operator: &str| match operator {
+            "<" | ">=" => Some(Ordering::Less),
+            ">" | "<=" => Some(Ordering::Greater),
+            "==" | "!=" | "=" | "<>" => Some(Ordering::Equal),
+            _ => None,
+        };
+        let mut found = Vec::new();
+        for name in words(formula).filter(|name| !name.is_empty()) {
+            let (before, after) = formula.split_at(name.as_ptr().addr() - formula.as_ptr().addr());
+            let before = before.trim_end_matches('`').trim_end();
+            let after = after[name.len()..].trim_start_matches('`').trim_start();
+            let (left, right) = (before.trim_end_matches(SIGNS), after.trim_start_matches(SIGNS));
+            let mut add = |order, text: Option<&str>, number: Option<&str>| {
+                let literal = text.or(number).unwrap_or_default().to_owned();
+                found.push(Self { name: name.to_owned(), order, literal, is_text: text.is_some() });
+            };
+            if let Some(order) = order(&before[left.len()..]) {
+                let text = left.trim_end().strip_suffix(QUOTES).and_then(|text| text.rsplit(QUOTES).next());
+                add(order.reverse(), text, left.trim_end().rsplit(ends_number).next());
+            }
+            if let Some(order) = order(&after[..after.len() - right.len()]) {
+                let text = right.trim_start().strip_prefix(QUOTES).and_then(|text| text.split(QUOTES).next());
+                add(order, text, right.trim_start().split(ends_number).next());
+            }
+        }
+        found
+    }
+
+    fn reads(&self, column: &TableColumn) -> bool {
+        same_name(&self.name, &column.variable) || same_name(&self.name, &column.name)
+    }
+
+    /// Returns whether a 32-bit float prints as the literal, but differs from it once it is widened.
+    fn misses_float32(&self) -> bool {
+        let misses = |x: f64| f64::from(x as f32) != x && (x as f32).to_string().parse() == Ok(x);
+        self.literal.parse().is_ok_and(misses)
+    }
+}
+
+impl Inferred {
+    /// Warns of each column whose 32-bit floats are widened, if it is a key or is compared with a literal such as 0.1.
+    pub fn warn_of_widened_floats(&mut self, roles: &ColumnRoles, comparisons: &[Comparison], types: &str) {
+        for (index, file) in &self.stored.widened {
+            let column @ TableColumn { name, variable, .. } = &self.schema.columns[*index];
+            let is_missed = comparisons.iter().any(|own| own.reads(column) && own.misses_float32());
+            if (is_missed || ColumnRole::Key.applies(roles, column)) && given_type(types, name).is_none() {
+                let text = format!(
+                    "column {name:?} is Float32 in {file} and is widened for other files, so its 0.1 is 0.10000000149; \
+                     float32({variable}) rounds all values, and --types {variable}=float confirms the widening"
+                );
+                self.warnings.push(TableWarning { column: None, text });
+            }
+        }
+    }
+
+    /// Makes the warning that a column's ints are read as floats apply to any job, if `is_rounded` accepts its header.
+    pub fn confirm_rounding(&mut self, is_rounded: impl Fn(&str) -> bool) {
+        for warning in self.warnings.iter_mut().filter(|warning| self.stored.roundings.contains(&warning.text)) {
+            warning.column.take_if(|name| is_rounded(name));
+        }
+    }
+
+    /// Warns if the `texts` of a partition column of strings are all numbers or timestamps, and the job orders or
+    /// compares them with another outcome than their values would have. `kept` are the texts that the filter leaves.
+    pub fn warn_of_text_key(
+        &mut self,
+        column: &TableColumn,
+        (texts, kept): (&BTreeSet<&str>, &BTreeSet<&str>),
+        roles: &ColumnRoles,
+        comparisons: &[Comparison],
+    ) {
+        let Some(first) = texts.first() else { return };
+        let ty =
+            if MomentKind::from_cell(first.as_bytes()).is_some() { ColumnType::Timestamp } else { ColumnType::Float };
+        let parse = |text: &str| match ty {
+            ColumnType::Timestamp => parse_timestamp(text.as_bytes()).map(|microseconds| microseconds as f64),
+            _ if is_long_int(text.as_bytes()) => None,
+            _ => parse_float(text.as_bytes()),
+        };
+        let Some(values) = texts.iter().map(|text| parse(text)).collect::<Option<Vec<_>>>() else { return };
+        let misleads = |own: &Comparison| {
+            let (order, literal) = (own.order, own.literal.as_str());
+            let Some(bound) = parse(literal) else { return false };
+            let differs =
+                |(text, value): (&&str, &f64)| (text.cmp(&literal) == order) != (value.total_cmp(&bound) == order);
+            // A test for one directory's exact text means that text, even if another has an equal value.
+            !(order.is_eq() && texts.contains(literal)) && texts.iter().zip(&values).any(differs)
+        };
+        let (name, ty) = (&column.variable, ty.name());
+        let text = format!(
+            "partition column {name:?} has values such as {first}, but is compared as text; --types {name}={ty} compares \
+             it by value, and {name}=string confirms the text"
+        );
+        let is_ordered = [ColumnRole::Compared, ColumnRole::Sorted].iter().any(|role| role.applies(roles, column));
+        let mut own = comparisons.iter().filter(|own| own.is_text && own.reads(column));
+        if (is_ordered && !kept.iter().map(|text| parse(text)).is_sorted()) || own.any(misleads) {
+            self.warnings.push(TableWarning { column: None, text });
+        } else if ColumnRole::Calculated.applies(roles, column) {
+            self.sample.hints.push((name.clone(), text));
+        }
+    }
+}
