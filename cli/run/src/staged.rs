@@ -7,10 +7,13 @@ use crate::output::destination::Destination;
 use crate::{Session, runner};
 use quipu_calc::estimates::may_estimate;
 use quipu_calc::table::columnar::Codec;
-use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, RunOrigin, WriteOptions, is_dir};
+use quipu_dataset::{
+    DatasetError, OutputFile, OutputTarget, PendingCommit, PrecisionCheck, RunOrigin, WriteOptions, is_dir,
+};
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
 use quipu_plan::JobTables;
+use quipu_spec::access::Namespace;
 use quipu_spec::dataset::CommitMode;
 use quipu_spec::job::{JobSpec, OnError, RowFormat};
 use quipu_spec::query::QueryOutput;
@@ -112,11 +115,18 @@ pub(crate) fn apply_strict(session: &Session, spec: &mut JobSpec) {
 pub(crate) struct StagedOutput(OutputTarget);
 
 /// A handle to the thread that stages an output's files.
-pub(crate) struct Staging(JoinHandle<Result<PendingCommit, DatasetError>>);
+pub(crate) struct Staging {
+    thread: JoinHandle<Result<PendingCommit, DatasetError>>,
+    precision: Option<PrecisionCheck>,
+}
 
 async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Failure> {
     let result = thread.await.map_err(|error| Failure::new(Exit::Internal, format!("write the output: {error}")))?;
     Ok(result?)
+}
+
+fn report_repeat(session: &Session, key: &str) {
+    session.ui.alert(&format!("the dataset already has the rows of the key {key}, so nothing is added"));
 }
 
 impl StagedOutput {
@@ -171,6 +181,22 @@ impl StagedOutput {
         self.0.is_direct()
     }
 
+    /// Returns whether the command repeats a workbook's committed rewrite, and reports it if so.
+    pub(crate) async fn repeats_workbook(
+        self,
+        session: &Session,
+        key: &str,
+        origin: RunOrigin,
+        namespace: Namespace,
+    ) -> bool {
+        let target = self.0.with_key(key).with_origin(origin);
+        let is_repeat = ended(spawn_blocking(move || target.repeats_workbook(namespace))).await.unwrap_or(false);
+        if is_repeat {
+            report_repeat(session, key);
+        }
+        is_repeat
+    }
+
     /// Checks that the output may be written, and starts the thread that stages it. Sets `spec.sink` if workers write
     /// the files. Returns `None` for a repeat whose job must not be submitted.
     pub(crate) async fn start(
@@ -185,7 +211,8 @@ impl StagedOutput {
         let (mut results, pipe) = io::pipe().map_err(|error| Failure::write(&error, &location))?;
         let out = Destination::File(OutputFile::from_pipe(pipe, location.into()));
         if !self.takes_results() {
-            return Ok(Some((out, Staging(spawn_blocking(move || self.0.stage_object(&mut results))))));
+            let thread = spawn_blocking(move || self.0.stage_object(&mut results));
+            return Ok(Some((out, Staging { thread, precision: None })));
         }
         // A job on an embedded cluster dies with this process. So this process holds a file lock for the run, from
         // which other writers can tell whether the run has died.
@@ -201,7 +228,7 @@ impl StagedOutput {
             Ok((writer.finish_without_job()?, writer, job))
         };
         let mut begun = pin!(ended(spawn_blocking(begin)));
-        let (is_finished, writer, job) = tokio::select! {
+        let (is_finished, mut writer, job) = tokio::select! {
             biased;
             writer = &mut begun => writer?,
             () = session.signals.first() => {
@@ -216,7 +243,7 @@ impl StagedOutput {
         writer.warnings().iter().for_each(|warning| session.ui.warn(warning));
         writer.advisories().iter().for_each(|text| session.ui.advise(text));
         if writer.is_repeat() {
-            session.ui.alert(&format!("the dataset already has the rows of the key {key}, so nothing is added"));
+            report_repeat(session, key);
         }
         if is_finished {
             return Ok(None);
@@ -224,7 +251,8 @@ impl StagedOutput {
         *spec = job;
         writer.set_sink(spec);
         apply_strict(session, spec);
-        Ok(Some((out, Staging(spawn_blocking(move || writer.stage(&mut results))))))
+        let precision = writer.take_precision_check();
+        Ok(Some((out, Staging { thread: spawn_blocking(move || writer.stage(&mut results)), precision })))
     }
 }
 
@@ -232,12 +260,16 @@ impl Staging {
     /// Waits for the staging thread, and commits the output if `ran`, the job's outcome, is `Ok`. The caller must have
     /// closed its [`Destination`].
     pub(crate) async fn end<T>(self, session: &Session, ran: Result<T, Failure>) -> Result<T, Failure> {
-        let staged = ended(self.0).await;
+        let staged = ended(self.thread).await;
         match ran {
             Ok(ran) => {
                 let staged = staged?;
                 session.signals.await_outcome();
-                ended(spawn_blocking(move || staged.commit())).await.map(|()| ran)
+                let commit = move || staged.commit().map(|()| self.precision.and_then(|check| check.warning()));
+                if let Some(warning) = ended(spawn_blocking(commit)).await? {
+                    session.ui.advise(&warning);
+                }
+                Ok(ran)
             }
             // A broken pipe means that the staging thread has failed, so prefer that thread's error.
             Err(failure) if failure.exit == Exit::BrokenPipe => Err(staged.err().unwrap_or(failure)),
