@@ -4,7 +4,7 @@ use super::dialect::Dialect;
 use super::roles::{RoleFinder, keys_as_headers};
 use quipu_calc::formula::{Conjuncts, declare};
 use quipu_calc::table::columnar::same_name;
-use quipu_calc::table::dataset::Comparison;
+use quipu_calc::table::dataset::LiteralComparison;
 use quipu_calc::table::{self, ColumnRole, ColumnRoles, InferRules};
 use quipu_node::config::LimitsConfig;
 use quipu_spec::evaluation::FormulaLimits;
@@ -82,7 +82,7 @@ pub struct TableUse {
     /// being unpacked or converted. See [`OpenDataset::take_unfinished`](crate::OpenDataset::take_unfinished).
     pub may_overlap: bool,
     /// The comparisons of names with literals in the job's formulas.
-    pub comparisons: Vec<Comparison>,
+    pub comparisons: Vec<LiteralComparison>,
     /// If the output has the table's columns without selecting them, the names that it drops.
     pub copies_all_but: Option<Vec<String>>,
     /// Whether the job does not compile with the table's [first schema](crate::OpenDataset::has_other_schema).
@@ -118,7 +118,7 @@ impl TableUse {
         let roles = RoleFinder::find_in_job(spec, partitions, &limits.formula);
         let calculated = roles.iter().filter(|(_, own)| own.contains(&ColumnRole::Calculated));
         let calculated = Some(calculated.map(|(name, _)| name.clone()).collect());
-        let comparisons = spec.formulas().flat_map(Comparison::find).collect();
+        let comparisons = spec.formulas().flat_map(LiteralComparison::find).collect();
         let copies_all = spec.format != RowFormat::Plain && spec.select.is_empty() && !spec.reduces();
         let copies_all_but = copies_all.then(|| spec.drop.clone());
         Self {
@@ -144,7 +144,7 @@ impl TableUse {
         let (formulas, keys): (Vec<_>, Vec<_>) = (formulas.collect(), keys.collect());
         let words = formulas.iter().flat_map(|text| table::words(text)).chain(keys.iter().copied());
         let roles = RoleFinder::find_in_formulas(&formulas, &keys, limits);
-        let comparisons = formulas.iter().copied().flat_map(Comparison::find).collect();
+        let comparisons = formulas.iter().copied().flat_map(LiteralComparison::find).collect();
         Self { words: words.map(str::to_owned).collect(), comparisons, roles, types_all: true, ..Self::default() }
     }
 

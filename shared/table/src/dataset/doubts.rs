@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 /// A comparison of a name with a literal. It is found in a formula's text, because types are not known yet.
 #[derive(Clone, Debug)]
-pub struct Comparison {
+pub struct LiteralComparison {
     name: String,
     /// The order of the name's value to the literal for which the outcome differs from that of the other two orders.
     order: Ordering,
@@ -19,7 +19,7 @@ pub struct Comparison {
     is_text: bool,
 }
 
-impl Comparison {
+impl LiteralComparison {
     /// Returns the comparisons such as `x < 1.5` and `"a" == x` in `formula`.
     pub fn find(formula: &str) -> Vec<Self> {
         const SIGNS: [char; 4] = ['<', '>', '=', '!'];
@@ -66,7 +66,7 @@ impl Comparison {
 
 impl Inferred {
     /// Warns of each column whose 32-bit floats are widened, if it is a key or is compared with a literal such as 0.1.
-    pub fn warn_of_widened_floats(&mut self, roles: &ColumnRoles, comparisons: &[Comparison], types: &str) {
+    pub fn warn_of_widened_floats(&mut self, roles: &ColumnRoles, comparisons: &[LiteralComparison], types: &str) {
         for (index, file) in &self.stored.widened {
             let column @ TableColumn { name, variable, .. } = &self.schema.columns[*index];
             let is_missed = comparisons.iter().any(|own| own.reads(column) && own.misses_float32());
@@ -94,7 +94,7 @@ impl Inferred {
         column: &TableColumn,
         (texts, kept): (&BTreeSet<&str>, &BTreeSet<&str>),
         roles: &ColumnRoles,
-        comparisons: &[Comparison],
+        comparisons: &[LiteralComparison],
     ) {
         let Some(first) = texts.first() else { return };
         let ty =
@@ -105,7 +105,7 @@ impl Inferred {
             _ => parse_float(text.as_bytes()),
         };
         let Some(values) = texts.iter().map(|text| parse(text)).collect::<Option<Vec<_>>>() else { return };
-        let misleads = |own: &Comparison| {
+        let misleads = |own: &LiteralComparison| {
             let (order, literal) = (own.order, own.literal.as_str());
             let Some(bound) = parse(literal) else { return false };
             let differs =

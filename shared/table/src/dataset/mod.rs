@@ -22,7 +22,7 @@ mod union;
 mod written;
 
 pub use crate::infer::declare_type;
-pub use doubts::Comparison;
+pub use doubts::LiteralComparison;
 pub use index::{DatasetIndex, JoinedPart};
 pub use quipu_columnar::may_append;
 pub use quipu_table_base::names::given_type;
