@@ -157,7 +157,7 @@ impl Settled<'_> {
             }
         }
         if matches!(given.unwrap_or(reading.column.ty), ColumnType::Float | ColumnType::Decimal(_)) {
-            reading.order_doubt = self.doubtful_point(seen, &reading.column);
+            reading.order_doubt = self.doubtful_point(seen, &reading.column).or(reading.order_doubt);
             reading.warning = reading.order_doubt.clone().or(reading.warning);
         }
         reading
@@ -301,6 +301,7 @@ impl Settled<'_> {
                 reading.warning = Some(format!(
                     "column {name:?} is float, which rounds whole numbers such as {digits}; --types {name}=string keeps them"
                 ));
+                reading.order_doubt = reading.warning.clone();
             }
             (Some(digits), _) if tally.long_ints > 0 => {
                 reading.note = Some(format!(
