@@ -8,7 +8,7 @@ use super::formulas::{FormulaSet, Reduced};
 use super::results::ResultShape;
 use super::sensitivity::Sensitivity;
 use super::slices::SlicePlan;
-use super::sort_keys::HiddenKey;
+use super::sort_keys::{CopiedKey, HiddenKey};
 use super::totals::bind_windows;
 use super::uncertainty::{check_uncertainty, replicates_of};
 use super::until::unmet_warning;
@@ -121,8 +121,10 @@ pub struct JobProgram {
     pub(super) filter: Option<Filter>,
     /// The layout of the output columns, if the job outputs rows.
     pub(super) layout: OutputLayout,
-    /// The row sort keys that are not among the output columns.
+    /// The row sort keys that are not among the output columns, and are computed.
     pub(super) hidden_keys: Vec<HiddenKey>,
+    /// The row sort keys that are not among the output columns, and are copied from the input.
+    pub(super) copied_keys: Vec<CopiedKey>,
     /// The inputs of the reductions.
     pub(super) reduced: Reduced,
     /// The names of the `let` formulas that no other part of the job reads.
@@ -219,6 +221,7 @@ impl JobProgram {
             filter: None,
             layout: OutputLayout::all(0, Vec::new()),
             hidden_keys: Vec::new(),
+            copied_keys: Vec::new(),
             reduced: Reduced { columns: vec![0], ..Reduced::default() },
             unused: Vec::new(),
             source: None,
@@ -346,8 +349,17 @@ impl JobProgram {
         self.take_own_formulas(text, name, condition, tier).map_err(|error| explain_plain_draw(&self.spec, error))?;
         // Hidden sort keys are those that the output lacks, so they can be found only now that the output layout is
         // known.
-        self.hidden_keys = self.find_hidden_keys()?;
-        if self.hidden_keys.is_empty() { Ok(()) } else { self.take_sheet((name, text), condition, tier) }
+        let keys = self.find_hidden_keys()?;
+        if keys.is_empty() {
+            return Ok(());
+        }
+        for key in keys {
+            match CopiedKey::new(&self.spec, &key) {
+                Some(copied) => self.copied_keys.push(copied),
+                None => self.hidden_keys.push(key),
+            }
+        }
+        self.take_sheet((name, text), condition, tier)
     }
 
     /// Compiles the job's only formula, or its named formulas.
@@ -422,7 +434,7 @@ impl JobProgram {
         let has_rows = !spec.reduces();
         let names: Vec<String> = read.iter().map(|index| self.variables[*index].0.clone()).collect();
         check_formula_inputs(schema, &names).map_err(|error| refuse(Code::UnreadableColumn)(&error))?;
-        let kept: BTreeSet<usize> = self.layout.inputs().collect();
+        let kept: BTreeSet<usize> = self.written_inputs().collect();
         if has_rows {
             check_text_output(schema, spec.cell_format(), |index| kept.contains(&index))
                 .map_err(|error| refuse(Code::ColumnWithoutText)(&error))?;
@@ -480,7 +492,10 @@ impl JobProgram {
             };
             let hidden = self.hidden_columns();
             let hidden_type = |(index, _): &(usize, String)| result_column(formulas.formulas[*index].value_type());
-            let output = output.with_sort_keys(&hidden, &Vec::from_iter(hidden.iter().map(hidden_type)));
+            let mut output = output.with_sort_keys(&hidden, &Vec::from_iter(hidden.iter().map(hidden_type)));
+            for key in &self.copied_keys {
+                output = output.with_input_sort_key(key.input, &key.name, key.stored.clone());
+            }
             self.keyed_schema = spec.keyed_text.as_ref().map(|_| keyed_schema(&output, &self.header));
             let header = match &self.keyed_schema {
                 Some(schema) => KeyedWriter::header(schema).map_err(Into::into),

@@ -7,10 +7,11 @@
 //! represents them.
 
 use super::JobProgram;
-use super::threshold::ranks;
+use super::run::Rows;
+use super::threshold::{ranks, stored_array};
 use super::windows::{WindowFunction, WindowPass};
 use crate::error::StepError;
-use arrow_array::Array;
+use arrow_array::{Array, ArrayRef};
 use arrow_schema::DataType;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::columns::offsets_of;
@@ -41,16 +42,25 @@ impl UniqueColumns {
     pub(super) fn for_pass(pass: &WindowPass) -> Option<Self> {
         let ([scan], job) = (&pass.scans[..], &pass.arguments) else { return None };
         let (keys, order) = (scan.columns[scan.keys.clone()].to_vec(), scan.order.first());
-        // A block holds the copied columns of a text table, but not those of a columnar one.
+        // A block holds the copied columns of a text table. Those of a columnar one must suit `stored_key`.
         let is_columnar = matches!(&job.spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
         let is_copied = |column: &usize| matches!(job.layout.cells()[*column], OutputCell::Input(_));
+        let types = pass.argument_types();
+        let is_int =
+            |column: &usize| matches!(types.field(*column).data_type(), DataType::Timestamp(..) | DataType::UInt64);
         let applies = job.spec.on_error == OnError::Fail
             && scan.calls.iter().all(|call| call.function == WindowFunction::Unique)
             && !keys.is_empty()
-            && !(is_columnar && scan.columns[1..].iter().any(is_copied))
+            && !(is_columnar && scan.columns[1..].iter().any(|column| is_copied(column) && !is_int(column)))
             && order.is_none_or(|(index, _)| !scan.decimal_texts.contains(index));
         applies.then(|| Self { keys, order: order.map(|(index, descending)| (scan.columns[*index], *descending)) })
     }
+}
+
+/// Reinterprets an array of 64-bit values as ints, which preserves equality. Also returns its null flags.
+fn stored_key<'a>(array: &ArrayRef) -> (Cow<'a, Column>, Option<Vec<bool>>) {
+    let ints = array.to_data().buffer::<i64>(0)[..array.len()].to_vec();
+    (Cow::Owned(Column::Int(ints)), array.nulls().map(|valid| valid.iter().map(|is_valid| !is_valid).collect()))
 }
 
 /// The search for duplicates in one shard.
@@ -88,14 +98,27 @@ impl<'a> DuplicateSearch<'a> {
             && (self.rows_seen < TRIAL_ROWS || self.rows_kept <= self.rows_seen / 4 * 3)
     }
 
-    /// Returns the rows of a block that may be the first of their key, or `None` for all rows.
-    pub(super) fn candidates(&mut self, block: &Block, values: &[Values]) -> Result<Option<Vec<u32>>, StepError> {
+    /// Returns the rows of a block that may be the first of their key, or `None` for all rows. The block holds the
+    /// source's rows at `offsets`.
+    pub(super) fn candidates(
+        &mut self,
+        rows: &mut dyn Rows,
+        (block, values): (&Block, &[Values]),
+        offsets: Option<&[u32]>,
+    ) -> Result<Option<Vec<u32>>, StepError> {
         // Keep all rows if a value does not fit its output column, so that writing the block still fails the job.
         if block.len == 0 || !self.output.accepts(values) {
             return Ok(None);
         }
-        let columns: Option<Vec<_>> = self.columns.keys.iter().map(|key| self.key(*key, block, values)).collect();
-        let Some((columns, ranks)) = columns.zip(self.ranks(block, values)) else { return Ok(None) };
+        let mut stored = |column: usize| stored_array(rows, self.output.input_of(column), offsets);
+        let mut columns = Vec::new();
+        for key in &self.columns.keys {
+            let column = stored(*key)?.as_ref().map(stored_key).or_else(|| self.key(*key, block, values));
+            let Some(column) = column else { return Ok(None) };
+            columns.push(column);
+        }
+        let order = self.columns.order.map_or(Ok(None), |(column, _)| stored(column))?;
+        let Some(ranks) = self.ranks(order, block, values) else { return Ok(None) };
         let keys = Vec::from_iter(columns.iter().map(|(column, nulls)| KeyColumn { column, nulls: nulls.as_deref() }));
         let numbers = self.keys.numbers(&keys, self.output.states(values));
         let has_new_keys = self.keys.count() > self.lowest.len();
@@ -119,9 +142,9 @@ impl<'a> DuplicateSearch<'a> {
         Ok(Some(kept))
     }
 
-    fn ranks(&self, block: &Block, values: &[Values]) -> Option<Vec<f64>> {
+    fn ranks(&self, stored: Option<ArrayRef>, block: &Block, values: &[Values]) -> Option<Vec<f64>> {
         let Some((column, descending)) = self.columns.order else { return Some(Vec::new()) };
-        Some(ranks(&self.output.column(column, block, values).ok()?, descending))
+        Some(ranks(&stored.or_else(|| self.output.column(column, block, values).ok())?, descending))
     }
 
     /// Returns the output column `index`, in the type of the output, with its null flags.

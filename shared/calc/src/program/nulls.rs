@@ -54,7 +54,7 @@ impl JobProgram {
             let value = value.or(is_checked.then_some(Scalar::Empty))?;
             Some(NullValue { column, ty: own.ty, value })
         };
-        if spec.reduces() { Vec::new() } else { self.layout.inputs().filter_map(replaced).collect() }
+        if spec.reduces() { Vec::new() } else { self.written_inputs().filter_map(replaced).collect() }
     }
 
     /// Rejects a replacement value for nulls if it does not fit the type in which the file stores the column.

@@ -18,7 +18,7 @@ impl JobProgram {
             RowFormat::Plain | RowFormat::Csv | RowFormat::Ndjson | RowFormat::Parquet => Decode::All,
             RowFormat::Arrow => Decode::AllTyped,
         };
-        let kept = (!self.layout.keeps_inputs()).then(|| self.layout.inputs().collect());
+        let kept = (!self.layout.keeps_inputs()).then(|| self.written_inputs().collect());
         RowsRequest {
             wanted: &self.wanted_columns,
             decode,

@@ -526,7 +526,8 @@ impl<'a> Shard<'a> {
             self.formulas.add_earlier_errors(unreadable);
             // Check for interruption before using the values, which are incomplete if evaluation was interrupted.
             self.task.control.check()?;
-            let kept = self.without_duplicates(&block, &values)?.filter(|kept| kept.len() < block.len);
+            let kept = self.without_duplicates(&mut rows, (&block, &values), own.offsets)?;
+            let kept = kept.filter(|kept| kept.len() < block.len);
             let narrowed = kept.map(|kept| narrow((&mut block, &mut values), own.offsets, &kept));
             own.offsets = narrowed.as_deref().or(own.offsets);
             if let Some(threshold) = &mut threshold {
@@ -603,13 +604,18 @@ impl<'a> Shard<'a> {
 
     /// Returns the rows of a block that are not known to be duplicates, so that only those are decoded and rendered.
     /// `None` stands for all rows.
-    fn without_duplicates(&mut self, block: &Block, values: &[Values]) -> Result<Option<Vec<u32>>, StepError> {
+    fn without_duplicates(
+        &mut self,
+        rows: &mut dyn Rows,
+        (block, values): (&Block, &[Values]),
+        offsets: Option<&[u32]>,
+    ) -> Result<Option<Vec<u32>>, StepError> {
         if self.reducers.is_some() || !self.formulas.errors.is_empty() {
             return Ok(None);
         }
         self.duplicates.take_if(|search| !search.is_worthwhile());
         match &mut self.duplicates {
-            Some(search) => search.candidates(block, values),
+            Some(search) => search.candidates(rows, (block, values), offsets),
             None => Ok(self.formulas.unique_rows()),
         }
     }

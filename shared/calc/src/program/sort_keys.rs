@@ -1,12 +1,15 @@
 //! Resolves the sort keys of a job that outputs rows. A key that is not an output column becomes a hidden formula,
-//! whose values are stored with the rows until they are sorted.
+//! whose values are stored with the rows until they are sorted. An input column that a formula cannot read exactly is
+//! copied instead.
 
 use super::compile::refuse;
 use super::{CompileError, JobProgram};
 use crate::ordering::{bare_key, is_computation, position_of, row_variable};
+use arrow_schema::{DataType, TimeUnit};
 use quipu_reduce::REDUCTIONS_MAX;
+use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::error::Code;
-use quipu_spec::job::SortKey;
+use quipu_spec::job::{JobKind, JobSpec, SortKey};
 use std::collections::BTreeSet;
 
 /// A sort key that is not a column of the output.
@@ -18,6 +21,35 @@ pub(super) struct HiddenKey {
     pub(super) text: String,
     /// The index of the key's formula among the job's formulas.
     pub(super) formula: usize,
+}
+
+/// Returns whether a formula truncates, rounds or rejects some values of a stored type.
+pub(super) fn exceeds_formula_type(stored: &DataType) -> bool {
+    match stored {
+        DataType::Decimal256(digits, _) => *digits > DIGITS_MAX,
+        _ => matches!(stored, DataType::Timestamp(TimeUnit::Nanosecond, _) | DataType::UInt64),
+    }
+}
+
+/// A sort key that is copied from an input column which the output omits.
+#[derive(Debug)]
+pub(super) struct CopiedKey {
+    /// As [`HiddenKey::name`].
+    pub(super) name: String,
+    /// The index of the column in the table.
+    pub(super) input: usize,
+    pub(super) stored: DataType,
+}
+
+impl CopiedKey {
+    /// Returns `None` unless `key` is an input column that a formula cannot read exactly.
+    pub(super) fn new(spec: &JobSpec, key: &HiddenKey) -> Option<Self> {
+        let JobKind::Map { schema, .. } = &spec.kind else { return None };
+        let input = schema.columns.iter().position(|column| column.variable == key.text)?;
+        let stored = quipu_table::arrow_schema(schema).ok()??.field(input).data_type().clone();
+        let is_copied = exceeds_formula_type(&stored) && !spec.set.contains_key(&key.text);
+        is_copied.then(|| Self { name: key.name.clone(), input, stored })
+    }
 }
 
 /// Returns the index in `names` of the column that a sort key refers to. If there is no exact match, letter case,
@@ -96,6 +128,11 @@ impl JobProgram {
             }
         }
         Ok(hidden)
+    }
+
+    /// Returns the indexes of the input columns that shards write, as output columns or as sort keys.
+    pub(super) fn written_inputs(&self) -> impl Iterator<Item = usize> {
+        self.layout.inputs().chain(self.copied_keys.iter().map(|key| key.input))
     }
 
     /// Returns the formula index and the name of each hidden key.

@@ -54,6 +54,19 @@ fn failed(error: ArrowError) -> StepError {
     RunError::Output(format!("write rows: {error}")).into()
 }
 
+/// Returns the rows at `offsets` of the column `input` of the last record batch. Returns `None` without an input, or if
+/// the source has no record batches.
+pub(super) fn stored_array(
+    rows: &mut dyn Rows,
+    input: Option<usize>,
+    offsets: Option<&[u32]>,
+) -> Result<Option<ArrayRef>, StepError> {
+    match (input.map_or(Ok(None), |input| rows.output_array(input))?, offsets) {
+        (Some(all), Some(offsets)) => take(&all, &UInt32Array::from(offsets.to_vec()), None).map(Some).map_err(failed),
+        (all, _) => Ok(all),
+    }
+}
+
 impl JobProgram {
     /// Returns the client's row limit, if it is small enough for shards to keep a threshold.
     pub(super) fn threshold_rows(&self) -> Option<usize> {
@@ -93,11 +106,9 @@ impl<'a> Threshold<'a> {
         }
         let output = self.output;
         let kept = self.passing(output.states(values), &mut |key| {
-            let stored = output.input_of(key.column).map_or(Ok(None), |input| rows.output_array(input))?;
-            let array = match (stored, offsets) {
-                (Some(all), Some(offsets)) => take(&all, &UInt32Array::from(offsets.to_vec()), None).map_err(failed)?,
-                (Some(all), None) => all,
-                (None, _) => output.column(key.column, block, values).map_err(failed)?,
+            let array = match stored_array(rows, output.input_of(key.column), offsets)? {
+                Some(stored) => stored,
+                None => output.column(key.column, block, values).map_err(failed)?,
             };
             Ok(match array.as_string_opt::<i32>() {
                 Some(texts) if key.is_stringified => numeric_keys(texts),
@@ -183,6 +194,7 @@ pub(super) fn ranks(array: &ArrayRef, descending: bool) -> Vec<f64> {
         T::Int64 | T::Date64 | T::Time64(_) | T::Timestamp(..) | T::Duration(_) | T::Decimal64(..) => {
             data.buffer::<i64>(0)[..len].iter().map(|value| sign * *value as f64).collect()
         }
+        T::UInt64 => data.buffer::<u64>(0)[..len].iter().map(|value| sign * *value as f64).collect(),
         T::Decimal128(..) => {
             let clamped = |units: i128| units.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
             data.buffer::<i128>(0)[..len].iter().map(|units| sign * clamped(*units) as f64).collect()

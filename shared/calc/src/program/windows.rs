@@ -7,6 +7,7 @@
 use super::JobProgram;
 use super::compile::refuse;
 use super::duplicates::UniqueColumns;
+use super::sort_keys::exceeds_formula_type;
 use crate::error::CompileError;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use quipu_formula::FormulaType;
@@ -92,11 +93,7 @@ impl WindowPass {
         tier: TierChoice,
     ) -> Result<Self, CompileError> {
         (job.format, job.exact, job.select) = (RowFormat::Arrow, false, vec![ROW_NUMBER.into()]);
-        let opaque = if calls.iter().any(|call| call.function == WindowFunction::Unique) {
-            opaque_columns(&job)
-        } else {
-            HashSet::new()
-        };
+        let (opaque, inexact) = (input_variables(&job, is_opaque), input_variables(&job, is_inexact));
         let mut known = HashMap::new();
         let mut column = |text: &String, is_copied: bool| {
             *known.entry((text.clone(), is_copied)).or_insert_with(|| {
@@ -108,12 +105,15 @@ impl WindowPass {
         };
         let mut alike: BTreeMap<ScanShape, Vec<_>> = BTreeMap::new();
         for call in calls {
-            let is_copied = |key: &String| call.function == WindowFunction::Unique && opaque.contains(key);
+            let is_copied = |key: &String| {
+                call.function == WindowFunction::Unique && (opaque.contains(key) || inexact.contains(key))
+            };
+            let order = call.order.iter().map(|key| (&key.column, key.descending));
             let values: Vec<usize> = call.values.iter().map(|text| column(text, false)).collect();
             let shape = ScanShape {
                 keys: call.keys.iter().map(|key| column(key, is_copied(key))).collect(),
                 is_reversed: call.function == WindowFunction::Lead,
-                order: call.order.iter().map(|key| (column(&key.column, false), key.descending)).collect(),
+                order: order.map(|(key, descending)| (column(key, inexact.contains(key)), descending)).collect(),
                 aggregates: call.function == WindowFunction::Over,
             };
             alike.entry(shape).or_default().push((call, values));
@@ -145,8 +145,8 @@ impl WindowPass {
         let mut formulas = self.arguments.computed_types().into_iter();
         let type_of = |cell: &OutputCell| matches!(cell, OutputCell::Computed(_)).then(|| formulas.next()).flatten();
         let cells = self.arguments.layout().cells().iter();
-        let computed = Vec::from_iter(cells.map(type_of).map(|ty| ty.unwrap_or(FormulaType::Any)));
-        let order_types = Vec::from_iter(shape.order.iter().map(|(column, _)| computed[*column]));
+        let computed = Vec::from_iter(cells.map(type_of));
+        let order_types = Vec::from_iter(shape.order.iter().filter_map(|(column, _)| computed[*column]));
         let mut fields = vec![Field::new(ROW_COLUMN, DataType::Int64, true)];
         let mut columns = vec![0];
         let mut append = |more: &[usize]| {
@@ -155,13 +155,15 @@ impl WindowPass {
         };
         let mut values = Vec::new();
         for (call, own) in &calls {
-            let ty = call.value_type(&Vec::from_iter(own.iter().map(|column| computed[*column])), &order_types)?;
+            let ty =
+                call.value_type(&Vec::from_iter(own.iter().filter_map(|column| computed[*column])), &order_types)?;
             fields.push(Field::new(&call.text, ty, true));
             values.push(append(own));
         }
         let keys = append(&shape.keys);
         let order = shape.order.iter().map(|(column, descending)| (append(&[*column]).start, *descending)).collect();
-        let is_decimal_text = |index: &usize| computed[columns[*index]] == FormulaType::One(ColumnType::Decimal(None));
+        let is_decimal_text =
+            |index: &usize| computed[columns[*index]] == Some(FormulaType::One(ColumnType::Decimal(None)));
         let (types, first) = (Schema::new(fields), self.partitions());
         Ok(WindowScan {
             name,
@@ -208,18 +210,27 @@ impl WindowPass {
     }
 }
 
-/// Returns the variables of the input columns that a formula may be unable to read, such as nested values or very long
-/// strings. `unique` only needs to compare these columns, so it copies them like output columns instead of evaluating
-/// them.
-fn opaque_columns(job: &JobSpec) -> HashSet<String> {
+/// Returns whether a formula may be unable to read a column, such as one of nested values or very long strings.
+/// `unique` only needs to compare such a column, so it copies it like an output column instead of evaluating it.
+fn is_opaque(ty: ColumnType, stored: Option<&DataType>) -> bool {
+    stored.map_or(ty == ColumnType::String, |stored| default_type(stored).is_none())
+}
+
+/// Returns whether a formula cannot read a column exactly, although the user has not asked for another type. Such a
+/// column is copied if it is a key of `unique` or of an order.
+fn is_inexact(ty: ColumnType, stored: Option<&DataType>) -> bool {
+    stored.is_some_and(|stored| exceeds_formula_type(stored) && default_type(stored) == Some(ty))
+}
+
+/// Returns the variables of the input columns that no formula replaces, and whose type and stored type pass `test`.
+fn input_variables(job: &JobSpec, test: fn(ColumnType, Option<&DataType>) -> bool) -> HashSet<String> {
     let JobKind::Map { schema, .. } = &job.kind else { return HashSet::new() };
-    let stored = quipu_table::arrow_schema(schema).ok().flatten();
-    let is_opaque = |(index, column): &(usize, &TableColumn)| match &stored {
-        _ if job.set.contains_key(&column.variable) => false,
-        Some(types) => default_type(types.field(*index).data_type()).is_none(),
-        None => column.ty == ColumnType::String,
+    let types = quipu_table::arrow_schema(schema).ok().flatten();
+    let passes = |(index, column): &(usize, &TableColumn)| {
+        let stored = types.as_ref().map(|types| types.field(*index).data_type());
+        !job.set.contains_key(&column.variable) && test(column.ty, stored)
     };
-    schema.columns.iter().enumerate().filter(is_opaque).map(|(_, column)| column.variable.clone()).collect()
+    schema.columns.iter().enumerate().filter(passes).map(|(_, column)| column.variable.clone()).collect()
 }
 
 /// In `message`, replaces the internal name of a window argument of `job` with the text of the call that has that

@@ -31,6 +31,10 @@ pub fn is_sort_key(field: &Field) -> bool {
     field.metadata().get(SORT_KEY).is_some()
 }
 
+fn sort_key_field(name: &str, ty: DataType) -> FieldRef {
+    Arc::new(Field::new(name, ty, true).with_metadata([(SORT_KEY.to_owned(), String::new())]))
+}
+
 /// The type of a computed column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResultColumn {
@@ -122,13 +126,18 @@ impl OutputColumns {
 
     /// Appends columns that only serve to sort the rows: see [`is_sort_key`].
     pub fn with_sort_keys(mut self, keys: &[(usize, String)], types: &[ResultColumn]) -> Self {
-        let field = |((_, name), ty): (&(usize, String), &ResultColumn)| {
-            Arc::new(Field::new(name, ty.data_type(), true).with_metadata([(SORT_KEY.to_owned(), String::new())]))
-        };
+        let field = |((_, name), ty): (&(usize, String), &ResultColumn)| sort_key_field(name, ty.data_type());
         let fields = Vec::from_iter(self.schema.fields().iter().cloned().chain(keys.iter().zip(types).map(field)));
         self.results.extend(types);
         let schema = Arc::new(Schema::new_with_metadata(fields, self.schema.metadata().clone()));
         Self { schema, layout: self.layout.with_computed(keys), results: self.results }
+    }
+
+    /// Appends an input column that only serves to sort the rows. Call it before [`Self::with_inputs`].
+    pub fn with_input_sort_key(self, input: usize, name: &str, ty: DataType) -> Self {
+        let fields = Vec::from_iter(self.schema.fields().iter().cloned().chain([sort_key_field(name, ty)]));
+        let schema = Arc::new(Schema::new_with_metadata(fields, self.schema.metadata().clone()));
+        Self { schema, layout: self.layout.with_input(input), results: self.results }
     }
 
     /// Changes the type of an input's column. Call it before [`Self::with_inputs`].

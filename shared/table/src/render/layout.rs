@@ -67,6 +67,12 @@ impl OutputLayout {
         self
     }
 
+    /// Appends an input column.
+    pub(super) fn with_input(mut self, input: usize) -> Self {
+        self.cells.push(OutputCell::Input(input));
+        self
+    }
+
     /// Returns the name of an input in the output, if it is renamed.
     pub fn new_name(&self, input: usize) -> Option<&str> {
         self.renamed.get(&input).map(String::as_str)
