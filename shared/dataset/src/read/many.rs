@@ -291,10 +291,13 @@ impl PartReader<'_> {
                 continue;
             }
             let mut texts = Vec::from_iter(time.zone_warning(words));
+            let mut evaluated = words.difference(&self.options.usage.copied_words);
+            let is_cut = time.has_nanoseconds
+                && evaluated.any(|word| same_name(word, variable) || same_name(word, &column.name));
             let cut = format!("column {variable:?} has nanoseconds, which formulas and keys cut to microseconds");
             if time.has_nanoseconds && is_nested {
                 texts.push(format!("{cut}; to keep them, store it as a column of its own"));
-            } else if time.has_nanoseconds && !self.has_whole_microseconds(parts, table.schema.format, &column.name) {
+            } else if is_cut && !self.has_whole_microseconds(parts, table.schema.format, &column.name) {
                 texts.push(format!(
                     "{cut}; --types {variable}=int keeps them, and {variable}=timestamp accepts the cut"
                 ));

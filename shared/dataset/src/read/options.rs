@@ -62,6 +62,9 @@ pub struct TableUse {
     pub computed: Vec<String>,
     /// The identifiers in the job's formulas. A nested JSON value becomes a column if one of them names it.
     pub words: BTreeSet<String>,
+    /// The `words` that occur only as a selected column or as a whole key of `unique` or `order_by`. These uses keep a
+    /// column's nanoseconds.
+    pub copied_words: BTreeSet<String>,
     /// The lowercase names from `words` that the job uses other than as text or as group keys, or `None` if unknown.
     /// Only in these columns are numbers that are stored as text parsed as numbers.
     pub calculated: Option<BTreeSet<String>>,
@@ -123,6 +126,7 @@ impl TableUse {
         let copies_all_but = copies_all.then(|| spec.drop.clone());
         Self {
             words: words_of(spec),
+            copied_words: copied_words(spec),
             comparisons,
             copies_all_but,
             calculated,
@@ -171,6 +175,17 @@ impl TableUse {
             |word: String| word.strip_prefix(&header).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
         !header.is_empty() && self.words.iter().map(|word| plain(word)).any(leads_in)
     }
+}
+
+/// Returns [`TableUse::copied_words`].
+fn copied_words(spec: &JobSpec) -> BTreeSet<String> {
+    let is_formula = |text: &String| !table::words(text).eq([text.trim()]);
+    let mut evaluated = spec.clone();
+    evaluated.unique.iter_mut().for_each(|keys| keys.retain(is_formula));
+    evaluated.order_by.retain(|key| is_formula(&key.column));
+    // Reductions such as `top` report the selected columns as formulas read them.
+    evaluated.select.retain(|_| spec.reduces());
+    &words_of(spec) - &words_of(&evaluated)
 }
 
 /// Returns a superset of the names of the columns that a job reads or selects.

@@ -57,6 +57,9 @@ def times() -> None:
     whole = pa.array([1700000000000001000], nanos)
     write("nanos.parquet", {"t": pa.array([1700000000000000100], nanos), "whole": whole})
     write("nanos-rates.parquet", {"at": pa.array([1699999999000000000, 1700000000000000500], nanos), "p": [10, 20]})
+    keys = {"t": (0, nanos), "d": (10**40, pa.decimal256(50, 0)), "u": (2**63, pa.uint64())}
+    close = {name: pa.array([base + 9, base + 1, None, base + 9, base + 5], ty) for name, (base, ty) in keys.items()}
+    write("close-keys.parquet", {"id": [1, 2, 3, 4, 5], **close})
     day, second = pa.array([date(2024, 2, 29)], pa.date64()), pa.array([1709211900], pa.timestamp("s"))
     stream("units.arrow", {"day": day, "at": second, "clock": pa.array([time(13, 5)], pa.time32("s"))})
     duckdb.sql("""copy (select '00010203-0405-0607-0809-0a0b0c0d0e0f'::uuid as u, '13:05:00+00'::timetz as z,
