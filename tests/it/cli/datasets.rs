@@ -340,7 +340,7 @@ fn dataset_holds_only_committed_rows() {
 fn rows_of_other_types_are_not_appended() {
     let files = Files::new(&[("a.csv", "x,day\n1,2024-02-29\n"), ("b.csv", "x,day\n2,\n")]);
     files.run("map x a.csv -o out/").ok();
-    says(files.run("map x b.csv -o out/ --append").fails(65), &["\"day\" is Date32", "--types"]);
+    says(files.run("map x b.csv -o out/ --append --types day=string").fails(65), &["\"day\" is Date32", "--types"]);
     says(files.run("map 'x * 1.5' a.csv -o out/ --append").fails(65), &["\"result\" is Int64"]);
     files.run("map x b.csv -o out/ --append --types day=date").ok();
     assert_eq!(files.run("map x out/ --as y --reduce sum -O plain").ok().trim(), "3");

@@ -6,8 +6,9 @@ use crate::dir::DatasetDir;
 use crate::{OpenDataset, SharedStorage};
 use quipu_calc::program::JobProgram;
 use quipu_calc::render::{OutputCell, own_names};
-use quipu_calc::table::columnar::{default_type, same_name};
+use quipu_calc::table::columnar::{default_type, same_name, stored_type};
 use quipu_calc::totals::with_placeholders;
+use quipu_node::objects::is_url;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 
@@ -37,9 +38,11 @@ impl UntypedColumns {
             JobProgram::compile(&with_placeholders(spec, limits).ok()?.0.shard_spec(), limits, TierChoice::Auto).ok()
         };
         let (program, inputs, runs) = (compile(spec)?, own_names(schema), dir.manifest().ok()?.manifest.runs);
-        let stored_type = |name: &str| {
+        let dataset_type = |name: &str| {
             let mut types = runs.iter().rev().filter(|run| run.has_rows()).flat_map(|run| &run.types);
-            default_type(&types.find(|(own, ty)| same_name(own, name) && *ty != "Null")?.1.parse().ok()?)
+            let stored = types.find(|(own, ty)| same_name(own, name) && *ty != "Null")?.1.parse().ok()?;
+            // Writing a wider type would change how the existing rows are read.
+            default_type(&stored).filter(|ty| stored_type(*ty) == stored)
         };
         let mut typed = spec.clone();
         let JobKind::Map { schema, .. } = &mut typed.kind else { return None };
@@ -48,7 +51,7 @@ impl UntypedColumns {
             if let OutputCell::Input(input) = cell
                 && let Some(column) = schema.columns.get_mut(*input).filter(|column| self.names.contains(&column.name))
             {
-                column.ty = stored_type(name).unwrap_or(column.ty);
+                column.ty = dataset_type(name).unwrap_or(column.ty);
             }
         }
         compile(&typed).map(|_| typed)
@@ -74,6 +77,8 @@ impl OpenDataset {
     pub fn type_empty_columns(&self, spec: &mut JobSpec, storage: &SharedStorage, limits: &FormulaLimits) {
         if let Some(sink) = &spec.sink
             && spec.commit.is_some_and(|commit| keeps_rows(commit.mode))
+            // A client that only submits the job may be unable to reach the store, and would wait for its retries.
+            && (storage.is_confined() || !is_url(&sink.folder))
             && storage.check_input(&sink.folder).is_ok()
             && let dir = DatasetDir::for_reader(&sink.folder, storage)
             && let Some(typed) = UntypedColumns::new(self).typed(spec, &dir, limits)
