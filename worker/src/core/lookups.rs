@@ -197,7 +197,8 @@ impl LookupCache {
         }
         let LookupFetch { namespace, lookup, bytes, hasher, .. } = self.fetches.swap_remove(index);
         if chunk.is_empty() {
-            let reason = format!("the table of a lookup did not arrive from byte {} on", bytes.len());
+            let reason =
+                format!("the master cannot read byte {} of a lookup; was it replaced or removed?", bytes.len());
             return Some(WorkerEvent::ShardFailed { lease, reason, code: None });
         }
         if hasher.finalize().to_hex().as_str() != lookup.table.digest {
