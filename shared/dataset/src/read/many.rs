@@ -152,7 +152,7 @@ impl PartReader<'_> {
                 if !unsettled.is_empty()
                     && let Ok(wider) = unite_with(&excluded(), UnionOptions { is_read: &|_| false, ..options })
                 {
-                    unsettled.into_iter().for_each(|index| own.settle(index, &wider));
+                    unsettled.into_iter().for_each(|index| own.warn_of_excluded(index, &wider));
                 }
                 own
             }

@@ -86,7 +86,7 @@ pub struct TableUse {
     pub may_overlap: bool,
     /// The comparisons of names with literals in the job's formulas.
     pub comparisons: Vec<LiteralComparison>,
-    /// If the output has the table's columns without selecting them, the names that it drops.
+    /// If the output has the table's columns without selecting them, the names that it drops or replaces.
     pub copies_all_but: Option<Vec<String>>,
     /// Whether the job does not compile with the table's [first schema](crate::OpenDataset::has_other_schema).
     pub wants_other_schema: bool,
@@ -123,7 +123,7 @@ impl TableUse {
         let calculated = Some(calculated.map(|(name, _)| name.clone()).collect());
         let comparisons = spec.formulas().flat_map(LiteralComparison::find).collect();
         let copies_all = spec.format != RowFormat::Plain && spec.select.is_empty() && !spec.reduces();
-        let copies_all_but = copies_all.then(|| spec.drop.clone());
+        let copies_all_but = copies_all.then(|| spec.drop.iter().chain(spec.set.keys()).cloned().collect());
         Self {
             words: words_of(spec),
             copied_words: copied_words(spec),
@@ -179,7 +179,7 @@ impl TableUse {
 
 /// Returns [`TableUse::copied_words`].
 fn copied_words(spec: &JobSpec) -> BTreeSet<String> {
-    let is_formula = |text: &String| !table::words(text).eq([text.trim()]);
+    let is_formula = |text: &String| !table::words(text).any(|word| word == text.trim().trim_matches('`'));
     let mut evaluated = spec.clone();
     evaluated.unique.iter_mut().for_each(|keys| keys.retain(is_formula));
     evaluated.order_by.retain(|key| is_formula(&key.column));

@@ -40,32 +40,28 @@ impl Inferred {
         (0..columns.len()).filter(is_open).collect()
     }
 
-    /// Gives an [unsettled column](Self::unsettled_columns) the number format that it has in `wider`, a union with
-    /// excluded files, or warns if its unit differs there. The column keeps its type, which the job's output may have.
-    pub fn settle(&mut self, index: usize, wider: &Self) {
+    /// Warns if an [unsettled column](Self::unsettled_columns) has another number format or unit in `wider`, a union with
+    /// excluded files. Its values stay, because partitions such as countries may really differ in their notation.
+    pub fn warn_of_excluded(&mut self, index: usize, wider: &Self) {
         let stored = arrow_schema(&self.schema).ok().flatten().zip(arrow_schema(&wider.schema).ok().flatten());
-        let column = &mut self.schema.columns[index];
+        let column = &self.schema.columns[index];
         let Some(other) = wider.schema.columns.get(index) else { return };
         if other.ty == ColumnType::String || !same_name(&other.name, &column.name) {
             return;
         }
         let name = &column.variable;
-        if let Some((own, all)) = stored {
-            let (own, all) = (own.field(index).data_type(), all.field(index).data_type());
-            if own != all {
-                let text = format!(
-                    "column {name:?} counts in the unit of {own} here, but of {all} with the files that --where excludes; \
-                     --types {name}=int confirms that"
-                );
-                self.warnings.push(TableWarning { column: None, text });
-            }
-        } else if other.spelling.numbers == Some(NumberFormat::COMMA) {
-            column.spelling.numbers = other.spelling.numbers;
-            self.notes
-                .push(format!("column {name:?} is read with a decimal comma, as in the files that --where excludes"));
-            for doubt in self.sample.order_doubts.extract_if(.., |doubt| doubt.column.as_ref() == Some(&column.name)) {
-                self.warnings.retain(|warning| *warning != doubt);
-            }
-        }
+        let text = match stored.as_ref().map(|(own, all)| (own.field(index).data_type(), all.field(index).data_type()))
+        {
+            Some((own, all)) if own != all => format!(
+                "column {name:?} counts in the unit of {own} here, but of {all} with the files that --where excludes; \
+                 --types {name}=int confirms that"
+            ),
+            None if other.spelling.numbers == Some(NumberFormat::COMMA) => format!(
+                "column {name:?} is read with a decimal point, but files that --where excludes have a decimal comma; \
+                 --decimal , reads 1.200 as 1200, and --decimal . confirms the point"
+            ),
+            _ => return,
+        };
+        self.warnings.push(TableWarning { column: None, text });
     }
 }
