@@ -33,7 +33,7 @@ fn literal(text: &str, takes_spellings: bool) -> Result<Scalar, FormulaError> {
         return Ok(into_scalar(Value::Int(int)));
     }
     let formula = Formula::parse(text, &limits)?;
-    if has_floor_division(&formula) || (formula.is_respelled() && !takes_spellings) {
+    if has_floor_division(&formula, !takes_spellings) || (formula.is_respelled() && !takes_spellings) {
         return Err(not_a_literal(text, &formula, None));
     }
     let tokens = formula.tokens();

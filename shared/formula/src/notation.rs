@@ -41,10 +41,11 @@ fn notes_of(
     }
 }
 
-/// Returns whether the formula has a `//` comment that the user may have meant as floor division.
-pub(super) fn has_floor_division(formula: &Formula) -> bool {
+/// Returns whether the formula has a `//` comment that the user may have meant as floor division. Without
+/// `has_variables`, a word in the comment is not taken for a divisor.
+pub(super) fn has_floor_division(formula: &Formula, has_variables: bool) -> bool {
     let source = Source { text: formula.text(), tokens: formula.given_tokens() };
-    (0..source.tokens.len()).any(|at| source.floor_division(at, &|_| true).is_some())
+    (0..source.tokens.len()).any(|at| source.floor_division(at, &|_| has_variables).is_some())
 }
 
 fn is_name_letter(letter: char) -> bool {

@@ -72,14 +72,16 @@ impl<'p> United<'p> {
         self.stored.as_ref().is_some_and(|field| *field.data_type() == DataType::Float64)
     }
 
+    fn is_declared_int(&self, types: &str) -> bool {
+        names::given_type(types, self.name) == Some(ColumnType::Int)
+    }
+
     /// Returns whether this column overrules the type `other` of a file that has no value in it. It does if they
-    /// conflict, or if a file without rows would change the column's numbers.
-    fn overrules(&self, other: &Field, has_rows: bool, types: &str) -> bool {
+    /// conflict, or if floats would keep it from being read as the ints that `types` declares.
+    fn overrules(&self, other: &Field, types: &str) -> bool {
         let Some(own) = &self.stored else { return false };
-        let both = common_field(own, other, &|_, _| String::new());
-        let changes_numbers = *both.data_type() == DataType::Float64
-            && (self.float32_in.is_some() || caveat(own.data_type(), other.data_type()).is_some());
-        conflict_in(&both).is_some() || (changes_numbers && !has_rows && names::given_type(types, self.name).is_none())
+        conflict_in(&common_field(own, other, &|_, _| String::new())).is_some()
+            || (other.data_type().is_floating() && self.is_declared_int(types))
     }
 
     fn join(&mut self, other: Self, types: &str) {
@@ -191,29 +193,29 @@ fn united_columns<'p>(
     spellings: &Spellings<'p>,
     types: &str,
 ) -> Result<Vec<United<'p>>, TableError> {
-    let all = joined_columns(parts, spellings, types, &|_, _, _| false)?;
+    let all = joined_columns(parts, spellings, types, &|_, _| false)?;
     let is_mixed = |column: &United<'_>| {
-        (column.is_double() && (column.caveat.is_some() || column.float32_in.is_some()))
+        (column.ty == ColumnType::Float && column.is_declared_int(types))
             || column.stored.as_ref().and_then(conflict_in).is_some()
     };
     if !all.iter().any(is_mixed) {
         return Ok(all);
     }
     // The type of a column without values is often only its writer's default.
-    let filled = joined_columns(parts, spellings, types, &|_, _, _| true)?;
-    joined_columns(parts, spellings, types, &|index, field, has_rows| {
+    let filled = joined_columns(parts, spellings, types, &|_, _| true)?;
+    joined_columns(parts, spellings, types, &|index, field| {
         let column = &filled[index];
-        column.typed_by.is_some() && column.overrules(field, has_rows, types)
+        column.typed_by.is_some() && column.overrules(field, types)
     })
 }
 
 /// Joins the columns of all parts. `is_ignored` decides whether the stored type of a column without values counts. It
-/// gets the column's index in the result, that type, and whether the file has rows.
+/// gets the column's index in the result, and that type.
 fn joined_columns<'p>(
     parts: &[NamedPart<'p>],
     spellings: &Spellings<'p>,
     types: &str,
-    is_ignored: &dyn Fn(usize, &Field, bool) -> bool,
+    is_ignored: &dyn Fn(usize, &Field) -> bool,
 ) -> Result<Vec<United<'p>>, TableError> {
     let (mut columns, mut positions) = (Vec::<United<'p>>::new(), HashMap::new());
     for run in alike(parts) {
@@ -227,8 +229,7 @@ fn joined_columns<'p>(
             let united = *positions.entry(key).or_insert(columns.len());
             let lacks_values =
                 run.iter().all(|(_, own)| own.rows_seen == 0 || own.null_floats().binary_search(&position).is_ok());
-            let is_untyped =
-                lacks_values && stored.as_ref().is_some_and(|field| is_ignored(united, field, with_rows > 0));
+            let is_untyped = lacks_values && stored.as_ref().is_some_and(|field| is_ignored(united, field));
             let typed_by = (!is_untyped && part.empty.binary_search(&position).is_err()).then_some(name);
             let moments = part.moments.get(position).copied().flatten();
             let column = United::new(&part.schema.columns[position], key.0, typed_by, stored);
