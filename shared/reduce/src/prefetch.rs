@@ -37,6 +37,14 @@ pub(super) fn prefetch_at<T>(all: &[T], index: usize) {
     prefetch_line(first.wrapping_add(size_of::<T>().saturating_sub(1)));
 }
 
+/// Prefetches two cache lines of a hash table from a slot on, because linear probing often continues into the second.
+#[inline(always)]
+pub(super) fn prefetch_probes<T>(slots: &[T], index: usize) {
+    let first = slots.as_ptr().wrapping_add(index).addr();
+    prefetch_line(first);
+    prefetch_line(first.wrapping_add(CACHE_LINE_BYTES));
+}
+
 /// Prefetches the first and the last of `bytes`.
 #[inline(always)]
 pub(super) fn prefetch_ends(bytes: &[u8]) {

@@ -10,7 +10,7 @@ use super::long::LongSlots;
 use super::recent::{self, RecentTexts};
 use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
-use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
+use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_probes};
 use crate::radix::sorted_indexes;
 use foldhash::quality::RandomState;
 use quipu_spec::block::{Column, RowState, Texts, spread_rows};
@@ -177,7 +177,7 @@ impl KeyTable {
         if is_beyond_cache(&self.slots)
             && let Some(hash) = hashes.get(index + ROWS_AHEAD)
         {
-            prefetch(&self.slots[*hash as usize & (self.slots.len() - 1)]);
+            prefetch_probes(&self.slots, *hash as usize & (self.slots.len() - 1));
         }
     }
 
