@@ -20,12 +20,16 @@ def pods(objects):
     return {name: item["spec"]["template"] for name, item in templates.items()} | {"test": objects["Pod/quipu-test"]}
 
 
+def container(pod):
+    return pod["spec"]["containers"][0]
+
+
 def args(pod):
-    return pod["spec"]["containers"][0]["args"]
+    return container(pod)["args"]
 
 
 def env(pod, name):
-    return [entry["value"] for entry in pod["spec"]["containers"][0]["env"] if entry["name"] == name]
+    return [entry["value"] for entry in container(pod)["env"] if entry["name"] == name]
 
 
 class Case(unittest.TestCase):
@@ -55,6 +59,10 @@ class Options(Case):
             ({"autoscaling": {"mode": "cpu"}}, '"averageUtilization": 70'),
             ({"autoscaling": {"mode": "backlog"}}, "quipu_workers_wanted"),
             ({"autoscaling": {"mode": "keda", "min": 0}, "readerSecret": "reader"}, "v1/scale?min=0&max=8"),
+            ({"autoscaling": {"mode": "keda", "max": 10**6}, "readerSecret": "reader"}, "&max=1000000"),
+            ({"workers": {"terminationGracePeriodSeconds": 10**6}}, '"terminationGracePeriodSeconds": 1000000,'),
+            ({"image": {"repository": "host:5000/quipu", "tag": "1@sha256:ab"}}, '"host:5000/quipu:1@sha256:ab"'),
+            ({"podSecurityContext": {"runAsUser": 0, "runAsNonRoot": False}}, '"runAsUser": 0'),
         ]:
             with self.subTest(values):
                 self.assertIn(text, json.dumps(render(values)))
@@ -69,9 +77,29 @@ class Options(Case):
             ({"workers": {"podLabels": {"enabled": True}}}, "podLabels"),
             ({"masters": {"podLabels": {"app.kubernetes.io/name": "other"}}}, "must not set app.kubernetes.io/name"),
             ({"serviceAccount": {"annotations": {"role": "a"}}}, "needs serviceAccount.create"),
+            ({"monitoring": {"labels": {"scrape": True}}}, "scrape"),
+            ({"service": {"annotations": {"timeout": 3600}}}, "timeout"),
+            ({"autoscaling": {"metricLabels": {"release": 1}}}, "metricLabels"),
+            ({"workers": {"nodeSelector": {"spot": True}}}, "spot"),
+            ({"workers": {"tolerations": [{"key": "spot", "value": True}]}}, "tolerations"),
+            ({"masters": {"env": [{"name": "A", "value": 1}]}}, "env"),
+            ({"podSecurityContext": {"runAsUser": "1000"}}, "runAsUser"),
+            ({"podSecurityContext": {"runAsUser": 0}}, "needs podSecurityContext.runAsNonRoot"),
+            ({"masters": {"storage": {"size": "20GB"}}}, "size"),
+            ({"clusterDomain": "cluster.local."}, "clusterDomain"),
+            ({"workers": {"slots": None}}, "slots"),
+            ({"image": {"repository": "quipu:1"}}, "not a valid image"),
+            ({"image": {"tag": "sha256:ab"}}, "not a valid image"),
+            ({"masters": {"volumes": [{"name": "data"}]}}, "must not use the name data"),
+            ({"workers": {"volumes": [{"name": "config"}]}}, "must not use the name config"),
+            ({"masters": {"volumeMounts": [{"name": "own", "mountPath": "/data/"}]}}, "must not use the path /data"),
         ]:
             with self.subTest(values):
                 self.assert_refused(message, values)
+
+    def test_null_is_empty(self):
+        values = {"existingSecret": "own"}
+        self.assertEqual(render(values | {"config": None, "masters": {"hostNames": None}}), render(values))
 
     def test_ipv6_pods_bind_no_ipv4_address(self):
         objects = render({"ipFamily": "IPv6"})
@@ -106,6 +134,24 @@ class Pods(Case):
                 self.assertLessEqual(given[name]["podAnnotations"].items(), pod["metadata"]["annotations"].items())
                 self.assertEqual(pod["spec"]["priorityClassName"], given[name]["priorityClassName"])
                 self.assertEqual(pod["spec"]["affinity"], given[name]["affinity"])
+
+    def test_own_volume_replaces_tmp(self):
+        for name in ["tmp", "scratch"]:
+            volume, mount = {"name": name, "emptyDir": {"sizeLimit": "1Gi"}}, {"name": name, "mountPath": "/tmp"}
+            pod = pods(render({"workers": {"volumes": [volume], "volumeMounts": [mount]}}))["worker"]
+            self.assertEqual([item for item in pod["spec"]["volumes"] if item["name"] == name], [volume])
+            self.assertEqual([item for item in container(pod)["volumeMounts"] if item["mountPath"] == "/tmp"], [mount])
+
+    def test_own_probe_has_one_handler(self):
+        own = {"livenessProbe": {"tcpSocket": {"port": 7401}}}
+        rendered = pods(render({"masters": own, "workers": own}))
+        for name in ["master", "worker"]:
+            probe = container(rendered[name])["livenessProbe"]
+            self.assertEqual(probe.keys(), {"tcpSocket", "timeoutSeconds", "failureThreshold"})
+
+    def test_each_pod_has_the_requests_that_a_quota_needs(self):
+        for pod in pods(render()).values():
+            self.assertEqual(container(pod)["resources"]["requests"].keys(), {"cpu", "memory"})
 
     def test_user_and_groups(self):
         for values, ids in [
@@ -148,8 +194,17 @@ class Commands(Case):
                 self.assertEqual(endpoint["tlsConfig"]["serverName"], name)
 
     def test_own_variable_replaces_the_charts(self):
-        values = {"masters": {"tlsSecret": "own", "env": [{"name": "QUIPU_CA_FILE", "value": "/own"}]}}
-        self.assertEqual(env(pods(render(values))["master"], "QUIPU_CA_FILE"), ["/own"])
+        for name in ["QUIPU_CA_FILE", "QUIPU_SECRET_FILE", "POD_IP"]:
+            values = {"masters": {"tlsSecret": "own", "env": [{"name": name, "value": "own"}]}}
+            self.assertEqual(env(pods(render(values))["master"], name), ["own"])
+
+    def test_helm_test_mounts_the_volume_of_the_ca(self):
+        volumes = [{"name": name, "configMap": {"name": name}} for name in ["ca", "c"]]
+        mounts = [{"name": name, "mountPath": f"/{name}"} for name in ["ca", "c"]]
+        masters = {"tlsSecret": "own", "tlsCaFile": "/ca/root.pem", "volumes": volumes, "volumeMounts": mounts}
+        pod = pods(render({"masters": masters}))["test"]
+        self.assertEqual([item for item in volumes if item in pod["spec"]["volumes"]], volumes[:1])
+        self.assertEqual([item for item in mounts if item in container(pod)["volumeMounts"]], mounts[:1])
 
 
 class Packaging(Case):
@@ -245,18 +300,36 @@ class RunningCluster(Case):
         self.assertIn(MASTERS, self.upgrade("URR", {"podLabels": {"new": "label"}, "ignoreQuorum": True}))
 
     def test_new_volume_size_names_the_procedure(self):
-        with self.assertRaisesRegex(RefusedError, 'from 20Gi to 40Gi .*"Full disk"'):
-            self.upgrade("RRR", {"storage": {"size": "40Gi"}})
+        for size in ["40Gi", "1Ti", "20G", "20.5Gi"]:
+            with self.subTest(size), self.assertRaisesRegex(RefusedError, f'from 20Gi to {size} .*"Full disk"'):
+                self.upgrade("RRR", {"storage": {"size": size}})
+
+    def test_new_storage_class_names_the_procedure(self):
+        with self.assertRaisesRegex(RefusedError, 'className cannot change from null to "fast" .*"Full disk"'):
+            self.upgrade("RRR", {"storage": {"className": "fast"}})
+
+    def test_storage_that_the_api_server_has_normalized_is_allowed(self):
+        for size, stored in [("1.5Gi", "1536Mi"), ("1.1Gi", "1181116006400m"), ("1000G", "1T"), ("2e10", "20e9")]:
+            claim = {"storageClassName": "fast", "resources": {"requests": {"storage": stored}}}
+            live = {MASTERS: {"spec": {"volumeClaimTemplates": [{"spec": claim}]}}}
+            values = {"masters": {"storage": {"size": size, "className": "fast"}}}
+            self.assertIn(MASTERS, render({"global": {"live": live}, "quipu": values}, self.chart))
 
     def test_same_volume_size_in_another_unit_is_allowed(self):
         self.assertIn(MASTERS, self.upgrade("RRR", {"storage": {"size": "20480Mi"}}))
 
-    def test_token_with_a_newline_gives_a_warning(self):
+    def notes(self, values, live):
         # `helm template` omits the notes, so they become the text of an object.
         shutil.copy(CHART / "templates/NOTES.txt", self.chart / "charts/quipu/notes")
         notes = '{kind: Notes, metadata: {name: quipu}, text: {{ tpl (.Files.Get "notes") . | toJson }}}'
         (self.chart / "charts/quipu/templates/notes.yaml").write_text(notes)
+        return render({"global": {"live": live}, "quipu": values}, self.chart)["Notes/quipu"]["text"]
+
+    def test_ignored_quorum_gives_a_warning(self):
+        for ignored in [True, False]:
+            self.assertEqual("WARNING" in self.notes({"masters": {"ignoreQuorum": ignored}}, {}), ignored)
+
+    def test_token_with_a_newline_gives_a_warning(self):
         for token, warns in [(b"token\n", True), (b"token", False)]:
             live = {"Secret/reader": {"data": {"token": base64.b64encode(token).decode()}}}
-            objects = render({"global": {"live": live}, "quipu": {"readerSecret": "reader"}}, self.chart)
-            self.assertEqual("contains a newline" in objects["Notes/quipu"]["text"], warns)
+            self.assertEqual("contains a newline" in self.notes({"readerSecret": "reader"}, live), warns)

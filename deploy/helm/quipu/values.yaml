@@ -1,7 +1,7 @@
 # No image is published. Build one with deploy/Dockerfile, and push it to your registry.
 image:
   repository: localhost/quipu
-  # Defaults to the chart's appVersion.
+  # TAG or TAG@DIGEST. Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -21,7 +21,7 @@ ipFamily: IPv4
 # The service account of all pods, for example for a cloud identity that gives access to object stores.
 serviceAccount:
   create: false
-  # Defaults to the release's name with `create`, and to the namespace's default account without.
+  # Defaults to the Service's name with `create`, and to the namespace's default account without.
   name: ""
   annotations: {}
 
@@ -41,14 +41,14 @@ masters:
   # A kubernetes.io/tls Secret with a certificate that browsers accept.
   tlsSecret: ""
   # A DNS name in that certificate, for the ServiceMonitor and for commands in the masters' pods. Defaults to
-  # RELEASE.NAMESPACE.svc, which `helm test` and KEDA always need.
+  # SERVICE.NAMESPACE.svc, which `helm test` and KEDA always need.
   tlsName: ""
   # Its CA. Defaults to /tls/ca.crt, which is the Secret's key `ca.crt`. Public CAs are in /etc/ssl/certs/ca-certificates.crt.
   tlsCaFile: ""
   # Allows an upgrade that interrupts the quorum because a master is down.
   ignoreQuorum: false
   storage:
-    # To change it later, see "Full disk" in docs/KUBERNETES.md.
+    # To change either later, see "Full disk" in docs/KUBERNETES.md.
     size: 20Gi
     className: null
   # Without a CPU request, a busy node causes elections.
@@ -71,7 +71,7 @@ masters:
 workers:
   # Ignored with autoscaling.
   replicas: 2
-  # Concurrent shards. For dedicated capacity, request one CPU for each.
+  # Concurrent shards; overrides worker.slots of `config`. For dedicated capacity, request one CPU for each.
   slots: 1
   resources:
     requests: {cpu: 250m, memory: 512Mi}
@@ -95,12 +95,13 @@ service:
   annotations: {}
 
 topologySpread:
+  # With DoNotSchedule, pods run only on nodes that have all of these labels.
   keys: [kubernetes.io/hostname, topology.kubernetes.io/zone]
   whenUnsatisfiable: ScheduleAnyway
 
 networkPolicy:
   enabled: true
-  # The peers that may reach the API; all if empty.
+  # The peers that may reach the API; all if empty. Include Prometheus, KEDA and the Ingress controller.
   clients: []
 
 autoscaling:

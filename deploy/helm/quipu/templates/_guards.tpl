@@ -29,16 +29,28 @@ Takes `root`, the live `statefulSet`, and the `checksum` of the new pod template
 {{- end }}
 {{- end }}
 
+{{/* A Kubernetes quantity, such as 1.5Gi, in bytes. */}}
+{{- define "quipu.bytes" -}}
+{{- $units := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 }}
+{{- $unit := regexFind "[A-Za-z]*$" . }}
+{{- mulf (trimSuffix $unit .) (get $units $unit) | ceil | int64 }}
+{{- end }}
+
 {{/*
-Explains a change of the volume size, which the API server would refuse after Helm has updated the other objects. Sizes in
-different units may be equal, and are left to the API server. Takes `root` and the live `statefulSet`.
+Explains a change of the claim template, which the API server would refuse after Helm has updated the other objects. An unset
+class is left to the API server, because a webhook may have filled it in. Takes `root` and the live `statefulSet`.
 */}}
 {{- define "quipu.checkStorage" -}}
-{{- $new := .root.Values.masters.storage.size }}
+{{- $new := .root.Values.masters.storage }}
+{{- $message := "masters.storage.%s cannot change from %s to %s while the StatefulSet exists; see \"Full disk\" in docs/KUBERNETES.md" }}
 {{- range dig "spec" "volumeClaimTemplates" list .statefulSet }}
-  {{- $old := toString .spec.resources.requests.storage }}
-  {{- if and (ne $old $new) (eq (regexReplaceAll "^[1-9][0-9]*" $old "") (regexReplaceAll "^[1-9][0-9]*" $new "")) }}
-    {{- fail (printf "masters.storage.size cannot change from %s to %s while the StatefulSet exists; see \"Full disk\" in docs/KUBERNETES.md" $old $new) }}
+  {{- $size := toString .spec.resources.requests.storage }}
+  {{- if ne (include "quipu.bytes" $size) (include "quipu.bytes" $new.size) }}
+    {{- fail (printf $message "size" $size $new.size) }}
+  {{- end }}
+  {{- $class := toJson .spec.storageClassName }}
+  {{- if and (kindIs "string" $new.className) (ne $class (toJson $new.className)) }}
+    {{- fail (printf $message "className" $class (toJson $new.className)) }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -70,6 +70,9 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- range $key, $value := .Values.podSecurityContext }}
 {{- $_ := set $context $key $value }}
 {{- end }}
+{{- if and $context.runAsNonRoot (eq (toJson $context.runAsUser) "0") }}
+{{- fail "podSecurityContext.runAsUser=0 needs podSecurityContext.runAsNonRoot=false" }}
+{{- end }}
 {{- toJson $context }}
 {{- end }}
 
@@ -112,8 +115,14 @@ volumes:
   - name: config
     configMap:
       name: {{ include "quipu.name" .root }}
+  {{- $own := list }}
+  {{- range .values.volumes }}
+  {{- $own = append $own .name }}
+  {{- end }}
+  {{- if not (has "tmp" $own) }}
   - name: tmp
     emptyDir: {}
+  {{- end }}
   {{- if and .root.Values.masters.tlsSecret (ne .component "worker") }}
   - name: tls
     secret:
@@ -139,46 +148,80 @@ endpoints without a quorum.
 {{- if and $masters.tlsSecret (ne .component "worker") }}
 {{- $_ := set $env "QUIPU_CA_FILE" ($masters.tlsCaFile | default "/tls/ca.crt") }}
 {{- end }}
-{{- /* Server-side apply refuses a name that is listed twice. */}}
-{{- range .values.env }}
-{{- $_ := unset $env .name }}
-{{- end }}
 {{- toJson $env }}
 {{- end }}
 
 {{/* The container's settings that all components share. */}}
 {{- define "quipu.container" -}}
 name: quipu
-image: {{ .root.Values.image.repository }}:{{ .root.Values.image.tag | default .root.Chart.AppVersion }}
+{{- $image := printf "%s:%s" (required "image.repository must be set" .root.Values.image.repository) (.root.Values.image.tag | default .root.Chart.AppVersion) }}
+{{- if regexMatch ":[^/@]*:[^/]*$" $image }}
+{{- fail (printf "%s is not a valid image; put TAG or TAG@DIGEST in image.tag, and neither in image.repository" $image) }}
+{{- end }}
+image: {{ quote $image }}
 imagePullPolicy: {{ .root.Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
-{{- range $key, $value := pick .values "resources" "startupProbe" "livenessProbe" "readinessProbe" }}
-{{ $key }}: {{ toJson $value }}
+{{- with .values.resources }}
+resources: {{ toJson . }}
 {{- end }}
-env:
-  - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-  - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-  - {name: QUIPU_SECRET_FILE, value: /secret/secret}
-  {{- range $name, $value := include "quipu.clientEnv" . | fromJson }}
-  - {name: {{ $name }}, value: {{ quote $value }}}
+{{- range $key, $probe := pick .values "startupProbe" "livenessProbe" "readinessProbe" }}
+{{- /* Helm merges the default handler into a probe that has another, but a probe may have only one. */}}
+{{- if gt (pick ($probe | default dict) "exec" "httpGet" "tcpSocket" "grpc" | values | compact | len) 1 }}
+{{- $probe = omit $probe (ternary "httpGet" "exec" (eq $.component "master")) }}
+{{- end }}
+{{ $key }}: {{ toJson $probe }}
+{{- end }}
+env: {{- include "quipu.env" . | nindent 2 }}
+volumeMounts: {{- include "quipu.volumeMounts" . | nindent 2 }}
+{{- end }}
+
+{{/* A variable of the values replaces the chart's, because server-side apply refuses a name that is listed twice. */}}
+{{- define "quipu.env" -}}
+{{- $env := dict "QUIPU_SECRET_FILE" (dict "value" "/secret/secret") }}
+{{- range $name, $field := dict "POD" "metadata.name" "POD_IP" "status.podIP" }}
+  {{- $_ := set $env $name (dict "valueFrom" (dict "fieldRef" (dict "fieldPath" $field))) }}
+{{- end }}
+{{- range $name, $value := include "quipu.clientEnv" . | fromJson }}
+  {{- $_ := set $env $name (dict "value" $value) }}
+{{- end }}
+{{- range .values.env }}
+  {{- $_ := unset $env .name }}
+{{- end }}
+{{- $entries := list }}
+{{- range $name, $entry := $env }}
+  {{- $entries = append $entries (set $entry "name" $name) }}
+{{- end }}
+{{- concat $entries (.values.env | default list) | toYaml }}
+{{- end }}
+
+{{/* The values may replace /tmp, but no other volume. A StatefulSet would silently put its claim in place of a second `data`. */}}
+{{- define "quipu.volumeMounts" -}}
+{{- $paths := dict "secret" "/secret" "config" "/etc/quipu" }}
+{{- if eq .component "master" }}
+  {{- $_ := set $paths "data" "/data" }}
+{{- end }}
+{{- if and .root.Values.masters.tlsSecret (ne .component "worker") }}
+  {{- $_ := set $paths "tls" "/tls" }}
+{{- end }}
+{{- range .values.volumes }}
+  {{- if hasKey $paths .name }}
+    {{- fail (printf "volumes must not use the name %s, which is the chart's volume at %s" .name (get $paths .name)) }}
   {{- end }}
-  {{- range .values.env }}
-  - {{ toJson . }}
+{{- end }}
+{{- $mounts := list (dict "name" "tmp" "mountPath" "/tmp") }}
+{{- range .values.volumeMounts }}
+  {{- if has (clean .mountPath) (values $paths) }}
+    {{- fail (printf "volumeMounts must not use the path %s, where the chart mounts a volume" .mountPath) }}
+  {{- else if eq (clean .mountPath) "/tmp" }}
+    {{- $mounts = list }}
   {{- end }}
-volumeMounts:
-  - {name: secret, mountPath: /secret, readOnly: true}
-  - {name: config, mountPath: /etc/quipu, readOnly: true}
-  - {name: tmp, mountPath: /tmp}
-  {{- if eq .component "master" }}
-  - {name: data, mountPath: /data}
-  {{- end }}
-  {{- if and .root.Values.masters.tlsSecret (ne .component "worker") }}
-  - {name: tls, mountPath: /tls, readOnly: true}
-  {{- end }}
-  {{- range .values.volumeMounts }}
-  - {{ toJson . }}
-  {{- end }}
+{{- end }}
+{{- range $name, $path := $paths }}
+  {{- $mount := dict "name" $name "mountPath" $path }}
+  {{- $mounts = append $mounts (ternary $mount (merge (dict "readOnly" true) $mount) (eq $name "data")) }}
+{{- end }}
+{{- concat $mounts (.values.volumeMounts | default list) | toYaml }}
 {{- end }}

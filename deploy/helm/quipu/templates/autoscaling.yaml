@@ -13,8 +13,8 @@ metadata:
   labels: {{- include "quipu.labels" . | nindent 4 }}
 spec:
   scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: {{ include "quipu.name" . }}-worker}
-  minReplicas: {{ $scale.min }}
-  maxReplicas: {{ $scale.max }}
+  minReplicas: {{ int $scale.min }}
+  maxReplicas: {{ int $scale.max }}
   behavior:
     scaleDown:
       stabilizationWindowSeconds: {{ $scale.downStabilizationSeconds }}
@@ -23,7 +23,7 @@ spec:
     - type: Resource
       resource:
         name: cpu
-        target: {type: Utilization, averageUtilization: {{ $scale.cpuPercent }}}
+        target: {type: Utilization, averageUtilization: {{ int $scale.cpuPercent }}}
     {{- else }}
     - type: External
       external:
@@ -51,8 +51,8 @@ metadata:
 spec:
   scaleTargetRef:
     name: {{ include "quipu.name" . }}-worker
-  minReplicaCount: {{ $scale.min }}
-  maxReplicaCount: {{ $scale.max }}
+  minReplicaCount: {{ int $scale.min }}
+  maxReplicaCount: {{ int $scale.max }}
   pollingInterval: 5
   cooldownPeriod: {{ $scale.downStabilizationSeconds }}
   advanced:
@@ -65,7 +65,7 @@ spec:
       authenticationRef:
         name: {{ include "quipu.name" . }}
       metadata:
-        url: https://{{ include "quipu.host" . }}:7402/v1/scale?min={{ $scale.min }}&max={{ $scale.max }}
+        url: https://{{ include "quipu.host" . }}:7402/v1/scale?min={{ int $scale.min }}&max={{ int $scale.max }}
         valueLocation: wanted
         targetValue: "1"
         authMode: bearer

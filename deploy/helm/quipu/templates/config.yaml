@@ -4,7 +4,7 @@ metadata:
   name: {{ include "quipu.name" . }}
   labels: {{- include "quipu.labels" . | nindent 4 }}
 data:
-  quipu.toml: {{ quote .Values.config }}
+  quipu.toml: {{ .Values.config | default "" | quote }}
 {{- if not .Values.existingSecret }}
 {{- $kept := lookup "v1" "Secret" .Release.Namespace (include "quipu.name" .) }}
 {{- $new := randBytes 32 | replace "+" "-" | replace "/" "_" | trimSuffix "=" | b64enc }}

@@ -34,7 +34,7 @@ containers:
       {{- $qualified := printf "%s.%s" $service $root.Release.Namespace }}
       {{- $hosts = concat $hosts (list $service $qualified (printf "%s.svc" $qualified) (printf "%s.svc.%s" $qualified $root.Values.clusterDomain)) }}
       {{- end }}
-      {{- range append (concat $hosts $masters.hostNames) (include "quipu.tlsName" $root) | uniq }}
+      {{- range append (concat $hosts ($masters.hostNames | default list)) (include "quipu.tlsName" $root) | uniq }}
       - {{ printf "--host-name=%s" . | quote }}
       {{- end }}
       {{- if $masters.tlsSecret }}
@@ -51,7 +51,7 @@ containers:
 {{- $pod := dict "root" . "component" "master" "values" .Values.masters }}
 {{- $spec := include "quipu.masterSpec" $pod }}
 {{- $labels := include "quipu.podLabels" $pod }}
-{{- $annotations := merge (dict "checksum/config" (sha256sum .Values.config)) (.Values.masters.podAnnotations | default dict) }}
+{{- $annotations := merge (dict "checksum/config" (.Values.config | default "" | sha256sum)) (.Values.masters.podAnnotations | default dict) }}
 {{- $checksum := list $spec $labels $annotations | toJson | sha256sum }}
 {{- $live := include "quipu.live" (dict "root" . "api" "apps/v1" "kind" "StatefulSet" "name" (printf "%s-master" (include "quipu.name" .))) | fromJson }}
 {{- include "quipu.checkStorage" (dict "root" . "statefulSet" $live) }}

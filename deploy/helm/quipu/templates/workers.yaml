@@ -6,7 +6,7 @@ metadata:
   labels: {{- include "quipu.labels" . | nindent 4 }}
 spec:
   {{- if eq .Values.autoscaling.mode "none" }}
-  replicas: {{ .Values.workers.replicas }}
+  replicas: {{ toJson .Values.workers.replicas }}
   {{- end }}
   selector:
     matchLabels: {{- include "quipu.selector" . | nindent 6 }}
@@ -15,10 +15,10 @@ spec:
     metadata:
       labels: {{- include "quipu.podLabels" $pod | nindent 8 }}
       annotations:
-        {{- merge (dict "checksum/config" (sha256sum .Values.config)) (.Values.workers.podAnnotations | default dict) | toYaml | nindent 8 }}
+        {{- merge (dict "checksum/config" (.Values.config | default "" | sha256sum)) (.Values.workers.podAnnotations | default dict) | toYaml | nindent 8 }}
     spec:
       {{- include "quipu.pod" $pod | nindent 6 }}
-      terminationGracePeriodSeconds: {{ .Values.workers.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ toJson .Values.workers.terminationGracePeriodSeconds }}
       containers:
         - {{- include "quipu.container" $pod | nindent 10 }}
           args:
