@@ -25,6 +25,7 @@ use quipu_spec::ids::NodeId;
 use quipu_spec::job::ResultEstimates;
 use quipu_spec::stage::WindowStep::{Arguments, Scan};
 use quipu_spec::stage::{KeyRange, Stage};
+use quipu_spec::storage::OTHER_MOUNT;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -234,7 +235,8 @@ impl StageGraph {
             (_, JobOutcome::Succeeded) => self.begin_windows(),
             (_, JobOutcome::Poisoned { attempts, .. }) => {
                 let message = format!("{} failed {attempts} times: {reason}", activity(stage));
-                return Err(ServiceError::new(Code::PoisonShard, message));
+                let code = if reason.ends_with(OTHER_MOUNT) { Code::UrlNotAllowed } else { Code::PoisonShard };
+                return Err(ServiceError::new(code, message));
             }
             _ => {
                 return Err(ServiceError::new(

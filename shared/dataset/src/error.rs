@@ -2,6 +2,7 @@
 
 use quipu_calc::table::TableError;
 use quipu_node::objects::ObjectError;
+use quipu_spec::storage::COMMITTED_HINT;
 use std::io;
 
 /// Why a dataset could not be read or written. Messages name options as the command line spells them.
@@ -91,9 +92,7 @@ impl DatasetError {
     pub fn hint(&self) -> Option<&'static str> {
         match self {
             Self::InvalidOptions { hint, .. } | Self::InvalidData { hint, .. } | Self::NotFound { hint, .. } => *hint,
-            Self::Cleanup(_) => Some(
-                "the rows are committed, so do not repeat the run; `quipu dataset clean` publishes them and removes old files",
-            ),
+            Self::Cleanup(_) => Some(COMMITTED_HINT),
             _ => None,
         }
     }

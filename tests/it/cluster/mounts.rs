@@ -145,7 +145,7 @@ fn worker_with_its_own_mount_of_a_partition_does_not_commit() {
         run(&["map", &site.path("in/t.csv"), "--set", "y=x", "--partition-by", "y", "-o", &dataset]).ok();
         site.change(0, &format!("cd out/{name} && cp -a y=1 _copy && mount {mount} y=1"));
     }
-    let error = site.failure(&overwrite(&site, "empty"), 70);
+    let error = site.failure(&overwrite(&site, "empty"), 77);
     assert!(error.contains("empty/y=1/: it is on another mount"), "{error}");
     assert!(error.contains("bad"), "{error}");
     assert_eq!(run(&["map", "x", &site.path("out/empty"), "-O", "plain"]).ok(), "1\n");

@@ -17,6 +17,7 @@ use quipu_scheduler::storage::StorageEvent;
 use quipu_scheduler::{JobOutcome, Millis, SchedulerEvent};
 use quipu_spec::ids::JobId;
 use quipu_spec::stage::Stage;
+use quipu_spec::storage::COMMITTED_HINT;
 use ractor::ActorProcessingErr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -202,6 +203,10 @@ impl DispatcherState {
                 let estimates = entry.map(|entry| entry.view().estimates).unwrap_or_default();
                 let result = Some(ResultHead::Document(files));
                 job_end = JobEnd { state: JobState::Succeeded, error: None, result, only_row: None, estimates };
+            }
+            (HeldEnd::InDoubt(_), Some(error)) if error.message.contains(COMMITTED_HINT) => {}
+            (HeldEnd::InDoubt(reason), Some(error)) if reason.contains(COMMITTED_HINT) => {
+                error.message += &format!("; {reason}");
             }
             (HeldEnd::InDoubt(reason), Some(error)) => {
                 let cause = if error.message.contains(&reason) { String::new() } else { format!(": {reason}") };
