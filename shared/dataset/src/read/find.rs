@@ -1,5 +1,6 @@
 //! Expands input paths, directories, glob patterns and URLs into a list of files.
 
+use super::format_of_extension;
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing, WILDCARDS};
 use super::snapshot::{DatasetSnapshot, unfinished};
 use crate::dir::layout::{abort_marker, absolute};
@@ -47,13 +48,21 @@ fn metadata(path: &Path) -> io::Result<fs::Metadata> {
     })
 }
 
-/// Returns whether the argument `text` is `-`, a URL, an existing path, or a pattern that matches a file. Callers use
-/// this to tell an input from a formula.
+/// Returns whether the argument `text` is `-`, a URL, an existing path, or a pattern that may match a file. Callers
+/// use this to tell an input from a formula.
 pub fn names_files(text: &str) -> bool {
-    let matches =
-        || FilePattern::parse(text).and_then(|pattern| pattern.walk(1)).is_ok_and(|found| !found.files.is_empty());
+    // An unreadable directory may hold a match, but must not turn a formula such as `a*b/c` into a pattern.
+    let ends_like_table =
+        text.ends_with(['*', '/']) || text.split('.').skip(1).any(|end| format_of_extension(end).is_some());
+    let matches = |pattern: FilePattern| match pattern.walk(1) {
+        Ok(found) => !found.files.is_empty(),
+        Err(_) => ends_like_table && Path::new(".").join(pattern.dir).is_dir(),
+    };
     let is_pattern = text.contains(WILDCARDS) && text.contains(['.', '/']);
-    text == "-" || is_url(text) || metadata(text.as_ref()).is_ok() || (is_pattern && matches())
+    text == "-"
+        || is_url(text)
+        || metadata(text.as_ref()).is_ok()
+        || (is_pattern && FilePattern::parse(text).is_ok_and(matches))
 }
 
 /// Like [`files_of`], for a URL. A URL with wildcards is treated as a pattern only if no object or directory has that

@@ -7,8 +7,10 @@ use crate::dir::{CommittedFiles, DatasetDir, Selection, StoredFile};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
 use quipu_node::objects::ObjectError;
+use quipu_spec::dataset::{directory_of, run_of};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 
 /// Filters file listings to the files that the datasets' manifests record as committed.
 pub(super) struct DatasetSnapshot<'s> {
@@ -56,14 +58,21 @@ impl<'s> DatasetSnapshot<'s> {
         let (base, mut kept, mut dropped) = (absolute(&pattern.dir), Vec::new(), Vec::new());
         let mut roots = BTreeSet::from_iter(listing.datasets.iter().map(|below| format!("{base}{below}")));
         roots.extend(enclosing_dirs(&base).into_iter().map(str::to_owned));
+        let mut orphans = Vec::new();
         for file in listing.files {
-            if dataset_dirs(&file.name).is_empty()
-                || self.manifests.has(&file.name)?.ok_or_else(|| unfinished(&file.name))?
-            {
-                kept.push(file);
-            } else {
-                dropped.push(file.name);
+            match if dataset_dirs(&file.name).is_empty() { Some(true) } else { self.manifests.has(&file.name)? } {
+                Some(true) => kept.push(file),
+                Some(false) => dropped.push(file.name),
+                None => orphans.push(file.name),
             }
+        }
+        // A link such as `latest -> k=2` shows a partition's files a second time, under paths that have no manifest.
+        if !orphans.is_empty() {
+            let identity = |dir| self.storage.folders.metadata(absolute(dir).as_ref()).map(|at| (at.dev(), at.ino()));
+            let own = kept.iter().map(|file| &file.name).chain(&dropped).filter(|name| run_of(name).is_some());
+            let seen: HashSet<_> = own.flat_map(|name| identity(directory_of(name))).collect();
+            let orphan = orphans.iter().find(|name| !identity(directory_of(name)).is_ok_and(|dir| seen.contains(&dir)));
+            orphan.map_or(Ok(()), |name| Err(unfinished(name)))?;
         }
         let found: HashSet<&str> = kept.iter().filter_map(|file| file.name.strip_prefix(&pattern.dir)).collect();
         let mut located = Vec::new();
