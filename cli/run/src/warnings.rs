@@ -4,7 +4,9 @@
 use crate::failure::{Exit, Failure};
 use crate::{Session, Terminal};
 use quipu_calc::program::{JobProgram, lost_metadata};
-use quipu_dataset::{OpenDataset, output_file_warning};
+use quipu_dataset::{DatasetDir, OpenDataset, output_file_warning};
+use quipu_node::config::LimitsConfig;
+use quipu_node::objects::is_url;
 use quipu_plan::{CollectedWarnings, PlanObserver, checkable_jobs, column_warnings, formula_warnings, stored_warnings};
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat, SortKey};
@@ -116,6 +118,14 @@ pub fn review_submitted(session: &Session, spec: &mut JobSpec) -> Result<(), Fai
     for job in checkable_jobs(spec, &session.formula_limits) {
         warn_of_lost_metadata(session, &job, job.format);
         warn_of_formulas(session, &job)?;
+    }
+    // A worker cannot show a warning. An object store is not asked, because a submission needs no credentials for it.
+    if spec.commit.is_some_and(|commit| commit.mode.replaces_rows())
+        && let Some(sink) = spec.sink.as_ref().filter(|sink| !is_url(&sink.folder))
+        && let Ok(dir) = DatasetDir::new(&sink.folder, &LimitsConfig::default())
+        && let Some(warning) = dir.unknown_run_warning()
+    {
+        session.ui.advise(&warning);
     }
     record(session, spec)
 }

@@ -7,6 +7,7 @@
 mod abort;
 mod committed;
 pub(crate) mod layout;
+mod links;
 mod listing;
 mod manifest;
 mod partitions;

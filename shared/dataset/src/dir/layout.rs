@@ -37,6 +37,11 @@ pub(crate) fn commit_marker(run: &str) -> String {
     private_path(run, "committing")
 }
 
+/// Returns the path of the empty file which records that an overwrite failed to delete files of `run`.
+pub(super) fn undeleted_marker(run: &str) -> String {
+    private_path(run, "undeleted")
+}
+
 /// Returns the directories that may be the root of this file's dataset, innermost first, each with a trailing slash.
 /// Empty if the file was not written by a run.
 pub(crate) fn dataset_dirs(path: &str) -> Vec<&str> {

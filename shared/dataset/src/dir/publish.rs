@@ -3,15 +3,19 @@
 //! Any process may do this at any time, even with an outdated manifest. That is safe because a run that has ended stays
 //! ended, and the manifest never again lists a file of an ended run that it omits.
 
-use super::layout::{MANIFEST, abort_marker, commit_marker, is_final_path, is_run_path, staged_path};
+use super::layout::{MANIFEST, abort_marker, commit_marker, is_final_path, is_run_path, staged_path, undeleted_marker};
 use super::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::dataset::in_parallel;
+use quipu_node::files::{SharedDirs, SharedFileError};
 use quipu_node::objects::{ListScope, ObjectError, is_url};
 use quipu_spec::dataset::{DatasetFile, directory_of, run_of};
+use quipu_spec::storage::OTHER_MOUNT;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::io;
+use std::path::Path;
+use std::{fs, io};
+use uuid::Uuid;
 
 /// The number of concurrent copies in an object store.
 const REQUESTS_AT_ONCE: usize = 32;
@@ -82,6 +86,9 @@ impl DatasetDir {
         // The commit markers of ended runs have no effect, so they share the last batch of deletions.
         let is_marker = |path: &&str| run_of(path).is_some_and(|run| *path == commit_marker(run));
         let (markers, others): (Vec<_>, Vec<_>) = leftovers.among(&private).into_iter().partition(is_marker);
+        if !is_url(&self.root) {
+            others.iter().try_for_each(|path| self.remove_marked_link(path, &manifest))?;
+        }
         let mut failures = self.remove_all(&others);
         let published = self.list_data(Selection::Published, &manifest.partition_by)?;
         // Remove replaced files before publishing new files, so that a reader that ignores the manifest never sees both
@@ -89,6 +96,13 @@ impl DatasetDir {
         let mut old = BTreeSet::from_iter(leftovers.among(&published));
         old.extend(replaced.iter().copied().filter(|path| !leftovers.kept.contains(*path)));
         failures.extend(self.remove_all(&Vec::from_iter(old)));
+        // Without a marker, the next writer would take the remaining files for restored ones, and keep them.
+        let failed = failures.iter().filter(|(path, _)| is_final_path(path)).filter_map(|(path, _)| run_of(path));
+        let _ = BTreeSet::from_iter(failed).into_iter().try_for_each(|run| {
+            let marker = undeleted_marker(run);
+            let is_due = others.contains(&&*marker) || replaced.iter().any(|path| run_of(path) == Some(run));
+            if is_due { self.mark(&marker) } else { Ok(()) }
+        });
 
         let staged: HashSet<&str> = private.iter().map(|file| file.path.as_str()).collect();
         let sizes: HashMap<&str, u64> = published.iter().map(|file| (file.path.as_str(), file.bytes)).collect();
@@ -116,8 +130,7 @@ impl DatasetDir {
         Ok((failures, latest.manifest))
     }
 
-    /// Creates the final directories of `files` before the commit, and checks that they are on the mount of the staged
-    /// files. A foreseeable error then cannot prevent publication after the commit.
+    /// Creates the final directories of `files` before the commit, so that no foreseeable error prevents publication.
     pub(crate) fn prepare_publication(&self, files: &[&DatasetFile]) -> Result<(), DatasetError> {
         if is_url(&self.root) || files.is_empty() {
             return Ok(());
@@ -133,39 +146,45 @@ impl DatasetDir {
 
     /// Checks before the commit that the files which `new` drops from `old` can be removed. Otherwise other programs
     /// would read old and new rows together.
-    pub(crate) fn check_removal(&self, old: &Manifest, new: &Manifest) -> Result<(), DatasetError> {
+    pub(crate) fn check_removal(&self, old: &Manifest, new: &Manifest, run: &str) -> Result<(), DatasetError> {
         if is_url(&self.root) {
             return Ok(());
         }
         let kept: HashSet<&str> = new.paths().collect();
-        let replaced =
+        let mut replaced =
             Vec::from_iter(old.files().filter(|file| !kept.contains(&*file.path) && is_run_path(&file.path)));
-        // A worker has proved only that the mount of `_quipu/` is shared.
-        if self.is_confined() {
-            self.check_mounts(&replaced)?;
-        }
-        for DatasetFile { path, .. } in replaced {
-            // A concurrent overwrite may have removed the file, which NFS can report as a stale handle.
-            if let Err(error) = self.on_disk(path, |dirs, path| dirs.check_removable(path))
-                && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle)
-            {
-                let reason = format!("{error}; this old file cannot be removed, so nothing was committed");
-                return Err(DatasetError::write(&self.at(path), io::Error::new(error.kind(), reason)));
+        for (directory, path) in one_per_directory(&replaced) {
+            if self.mark_unused_link(path, new, run)? {
+                replaced.retain(|file| directory_of(&file.path) != directory);
             }
+        }
+        self.check_mounts(&replaced)?;
+        replaced.iter().try_for_each(|file| self.check_removable(&file.path))
+    }
+
+    pub(super) fn check_removable(&self, path: &str) -> Result<(), DatasetError> {
+        // A concurrent overwrite may have removed the file, which NFS can report as a stale handle.
+        if let Err(error) = self.on_disk(path, |dirs, path| dirs.check_removable(path))
+            && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle)
+        {
+            let reason = format!("{error}; this old file cannot be removed, so nothing was committed");
+            return Err(DatasetError::write(&self.at(path), io::Error::new(error.kind(), reason)));
         }
         Ok(())
     }
 
-    /// Fails if the directory of one of `files` is on another mount than `_quipu/`.
+    /// Fails on a worker if one of `files` is on another mount than `_quipu/`, the only one that it has proved shared.
     fn check_mounts(&self, files: &[&DatasetFile]) -> Result<(), DatasetError> {
+        if !self.is_confined() {
+            return Ok(());
+        }
         let failure = |path, error| DatasetError::write(&self.at(directory_of(path)), error);
         let mount =
             |path| self.on_disk(path, |dirs, path| dirs.mount_above(path)).map_err(|error| failure(path, error));
         let staging = mount(MANIFEST)?;
         for path in one_per_directory(files).into_values() {
             if mount(path)? != staging {
-                let reason = "it is on another mount than the dataset's `_quipu/`, so nothing was committed";
-                return Err(failure(path, io::Error::new(io::ErrorKind::CrossesDevices, reason)));
+                return Err(failure(path, io::Error::new(io::ErrorKind::CrossesDevices, OTHER_MOUNT)));
             }
         }
         Ok(())
@@ -197,7 +216,7 @@ impl DatasetDir {
         let mut failures = FileFailures::new();
         for DatasetFile { path, .. } in files {
             let from = self.local_path(&staged_path(path));
-            let renamed = from.and_then(|from| self.on_disk(path, |dirs, to| dirs.rename(&from, to)));
+            let renamed = from.and_then(|from| self.on_disk(path, |dirs, to| move_file(dirs, &from, to)));
             if let Err(error) = renamed
                 && error.kind() != io::ErrorKind::NotFound
             {
@@ -246,6 +265,19 @@ impl DatasetDir {
             }
         }
         Ok(copied)
+    }
+}
+
+/// Renames a file. Outside a cluster's worker, a file for another mount is copied instead.
+fn move_file(dirs: &SharedDirs, from: &Path, to: &Path) -> Result<(), SharedFileError> {
+    match dirs.rename(from, to) {
+        // This error also stands for `EXDEV`.
+        Err(SharedFileError::OutputLink { path, .. }) if *dirs == SharedDirs::Any => {
+            let bytes = fs::read(from).map_err(|error| SharedFileError::Io { path, error })?;
+            dirs.write(to, &to.with_file_name(format!(".quipu-{}.partial", Uuid::new_v4())), &bytes)?;
+            dirs.remove(from)
+        }
+        renamed => renamed,
     }
 }
 

@@ -1,8 +1,8 @@
 //! Explains stray files: those that are named like a run's published files, but that the manifest does not list.
 //! Quipu ignores their rows, and other programs read them.
 
-use super::layout::{is_final_path, partition_key};
-use super::{DatasetDir, Manifest, StoredFile};
+use super::layout::{is_final_path, partition_key, undeleted_marker};
+use super::{DatasetDir, Manifest, Selection, StoredFile};
 use crate::error::DatasetError;
 use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{directory_of, run_of};
@@ -69,22 +69,33 @@ impl<'m> StrayFiles<'m> {
 }
 
 impl DatasetDir {
+    /// Returns a warning if there is a file of a run that the manifest does not record, which no overwrite removes.
+    pub fn unknown_run_warning(&self) -> Option<String> {
+        let (files, manifest) = (self.list(Selection::Published).ok()?, self.manifest().ok()?.manifest);
+        let strays = StrayFiles::new(&manifest);
+        let file = files.iter().find(|file| strays.classify(&file.path) == Some(StrayFile::Unknown))?;
+        let (message, hint) = StrayFile::Unknown.describe(&self.at(&file.path));
+        Some(format!("{message}; {hint}"))
+    }
+
     /// Gives hidden names to the overwritten files among `visible`, and returns a warning if there were any. A commit
     /// would remove them, but a user may have restored them and have no other copy.
     pub(crate) fn hide_restored(
         &self,
         manifest: &Manifest,
         visible: &[StoredFile],
+        private: &[StoredFile],
     ) -> Result<Option<String>, DatasetError> {
         // A commit removes files before it publishes its own, so an interrupted deletion leaves some unpublished.
-        let paths: HashSet<&str> = visible.iter().map(|file| file.path.as_str()).collect();
+        let paths: HashSet<&str> = visible.iter().chain(private).map(|file| file.path.as_str()).collect();
         if manifest.paths().any(|path| !paths.contains(path)) {
             return Ok(None);
         }
         let (strays, mut warning) = (StrayFiles::new(manifest), None);
+        let was_deleted = |run| manifest.has_committed(run) && !paths.contains(&*undeleted_marker(run));
         for file in visible.iter().filter(|file| strays.classify(&file.path) == Some(StrayFile::Replaced)) {
             let hidden = format!("{}_{}.restored", directory_of(&file.path), name_of(&file.path));
-            if file.run().is_some_and(|run| manifest.has_committed(run)) && self.keep_as(file, &hidden)? {
+            if file.run().is_some_and(was_deleted) && self.keep_as(file, &hidden)? {
                 warning = Some(format!(
                     "files whose rows were overwritten are kept under hidden names, such as {}; to restore their rows, \
                      move them out and append them; otherwise remove them",

@@ -36,10 +36,10 @@ impl DatasetWriter {
             return Ok(None);
         }
         self.manifest_after(&manifest)?;
-        let nearby = nearby?;
+        let (nearby, private) = (nearby?, private.unwrap_or_default());
         let mut warnings = self.check_overlap(&manifest, &nearby)?;
         if self.mode != CommitMode::Overwrite {
-            warnings.advisories.extend(dir.hide_restored(&manifest, &nearby.visible)?);
+            warnings.advisories.extend(dir.hide_restored(&manifest, &nearby.visible, &private)?);
         }
         warnings.advisories.extend(self.column_warning(&manifest));
         warnings.precision = self.precision_check(&manifest);
@@ -52,7 +52,7 @@ impl DatasetWriter {
         }
         // Ignore errors in removing the files of dead runs: this run does not depend on their removal, and
         // `quipu dataset clean` reports the errors.
-        let _ = private.and_then(|private| dir.reclaim_among(&manifest, &private));
+        let _ = dir.reclaim_among(&manifest, &private);
         Ok(Some(warnings))
     }
 
@@ -342,7 +342,7 @@ impl DatasetWriter {
                 self.prepare(&inventory, &seen.manifest, nearby)?;
             }
             if self.mode.replaces_rows() {
-                self.dir.check_removal(&seen.manifest, &new)?;
+                self.dir.check_removal(&seen.manifest, &new, &self.run.id)?;
             }
             new.abort(&marked_runs(&inventory.private));
             if self.mode.replaces_rows() && new.excess_replaced() > 0 {
