@@ -104,7 +104,7 @@ fn output_of(files: &ShardFiles, lines: usize) -> Result<ProgramOutput, AttemptF
     Ok(output_without_rows(line.repeat(lines).into()))
 }
 
-/// Returns the error code if every attempt would fail with this error. Such errors do not count against a worker.
+/// Returns the error code if every attempt of this worker would fail with this error.
 fn final_code(error: &DatasetError) -> Option<Code> {
     match error {
         DatasetError::Cleanup(error) => final_code(error),
@@ -112,7 +112,9 @@ fn final_code(error: &DatasetError) -> Option<Code> {
         DatasetError::InvalidOptions { .. } => Some(Code::BadField),
         DatasetError::Object { .. } => Some(Code::UrlNotAllowed),
         DatasetError::Read { error, .. } | DatasetError::Write { error, .. } => match error.kind() {
-            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => Some(Code::UrlNotAllowed),
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::CrossesDevices => {
+                Some(Code::UrlNotAllowed)
+            }
             ErrorKind::InvalidFilename | ErrorKind::NotADirectory | ErrorKind::IsADirectory => Some(Code::BadField),
             _ => None,
         },

@@ -34,6 +34,14 @@ impl Scheduler {
             })
     }
 
+    /// Returns whether the shard would have another attempt if this one failed, and a node that has not tried it.
+    pub fn has_untried_node(&self, lease: &Lease) -> bool {
+        self.jobs.get(lease.job).and_then(|job| job.shard(lease.shard)).is_some_and(|shard| {
+            shard.deaths + 1 < self.context.config.settings.attempts_max
+                && self.workers.iter().any(|(_, worker)| shard.issued.iter().all(|(_, node)| *node != worker.node))
+        })
+    }
+
     /// Returns an upper bound of an attempt's execution time, in microseconds. It is at least the target time of a
     /// shard, because the attempt may have begun under an older lease.
     pub fn busy_us_max(&self, lease: &Lease, now: Millis) -> u64 {

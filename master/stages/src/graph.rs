@@ -25,7 +25,6 @@ use quipu_spec::ids::NodeId;
 use quipu_spec::job::ResultEstimates;
 use quipu_spec::stage::WindowStep::{Arguments, Scan};
 use quipu_spec::stage::{KeyRange, Stage};
-use quipu_spec::storage::OTHER_MOUNT;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -235,8 +234,7 @@ impl StageGraph {
             (_, JobOutcome::Succeeded) => self.begin_windows(),
             (_, JobOutcome::Poisoned { attempts, .. }) => {
                 let message = format!("{} failed {attempts} times: {reason}", activity(stage));
-                let code = if reason.ends_with(OTHER_MOUNT) { Code::UrlNotAllowed } else { Code::PoisonShard };
-                return Err(ServiceError::new(code, message));
+                return Err(ServiceError::new(Code::PoisonShard, message));
             }
             _ => {
                 return Err(ServiceError::new(

@@ -318,7 +318,7 @@ impl DatasetDir {
         let whole = self.at(MANIFEST);
         let bytes = serde_json::to_vec_pretty(new).map_err(|error| DatasetError::write(&whole, error.into()))?;
         self.check_manifest_size(&bytes)?;
-        if is_url(&whole) && self.is_unconditional {
+        if self.is_unconditional {
             return self.put(MANIFEST, &bytes, run).map(|()| true);
         }
         if is_url(&whole) {

@@ -16,9 +16,6 @@ const OBJECTS_SAMPLED_MAX: usize = 1;
 /// storage.
 pub const ACCEPT_FILE: &str = "_quipu/accept-storage";
 
-/// The end of a worker's error for a partition on another mount. The error has no code, because another worker may
-/// succeed, so the master recognises this text.
-pub const OTHER_MOUNT: &str = "it is on another mount than the dataset's `_quipu/`, so nothing was committed";
 /// The end of an error that occurred after the commit. It tells the master that the outcome is not in doubt.
 pub const COMMITTED_HINT: &str =
     "the rows are committed, so do not repeat the run; `quipu dataset clean` publishes them and removes old files";

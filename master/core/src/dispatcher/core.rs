@@ -124,6 +124,10 @@ impl Core {
         self.tunables.scheduler.settings.lease_ttl_ms
     }
 
+    pub(super) fn has_untried_node(&self, lease: &Lease) -> bool {
+        self.scheduler.has_untried_node(lease)
+    }
+
     /// Returns whether an output of this attempt would be recorded now.
     pub(super) fn wants(&self, lease: &Lease) -> bool {
         self.scheduler.wants(lease)

@@ -117,12 +117,12 @@ impl Views {
         Self { views, unknown, is_bucket: is_bucket(dir) }
     }
 
-    /// Returns whether the master must be probed too. That is unnecessary if several workers agree on a recorded mount,
-    /// or on a bucket, for which the master may have no credentials. A single worker is never trusted, because two
-    /// object stores may share an endpoint name.
+    /// Returns whether the master must be probed too. That is unnecessary if several workers agree on a recorded mount.
+    /// In a bucket they must also find the dataset, because two object stores may share an endpoint name.
     pub(super) fn need_witness(&self, context: &ProbeContext) -> bool {
-        let is_settled =
-            matches!(&self.views[..], [only] if only.nodes.len() > 1 && (only.is_known() || self.is_bucket));
+        let is_settled = matches!(&self.views[..], [only] if only.nodes.len() > 1
+            && only.is_known()
+            && (!self.is_bucket || only.content == StorageContent::Dataset));
         !is_settled && (!self.is_bucket || context.buckets_unreachable_until <= context.now)
     }
 

@@ -4,9 +4,10 @@
 //! abort marker file, which can be created even on a full disk. On a file system, a commit checks for the abort marker
 //! while it holds the manifest's lock. In an object store, a commit writes a commit marker before it checks for the
 //! abort marker. An abort that finds a commit marker changes the manifest, so that the commit's conditional write
-//! fails.
+//! fails. Nothing can stop a write without a condition, so each attempt at one has its own marker, and an abort waits
+//! until these are gone.
 
-use super::layout::{MANIFEST, abort_marker, commit_marker, private_path};
+use super::layout::{MANIFEST, abort_marker, commit_marker, private_path, unconditional_markers};
 use super::publish::{FileFailures, Leftovers};
 use super::{COMMIT_TRIES_MAX, CommittedFiles, DatasetDir, Manifest, Selection, StoredFile, back_off};
 use crate::error::DatasetError;
@@ -36,6 +37,11 @@ fn open_runs<'f>(files: &'f [StoredFile], leftovers: &Leftovers<'_>) -> BTreeMap
         }
     }
     runs
+}
+
+fn may_commit_unconditionally<'f>(run: &str, files: impl IntoIterator<Item = &'f StoredFile>) -> bool {
+    let prefix = unconditional_markers(run);
+    files.into_iter().any(|file| file.path.starts_with(&prefix))
 }
 
 fn first_error(failures: FileFailures) -> Result<(), DatasetError> {
@@ -138,6 +144,23 @@ impl DatasetDir {
         Err(DatasetError::Contended { root: self.root.clone() })
     }
 
+    /// Waits for the attempts that began to commit `run` without a condition before it was fenced. Returns whether it
+    /// is committed.
+    pub(crate) fn await_unconditional_commit(&self, run: &str) -> Result<bool, DatasetError> {
+        for tries in 0..COMMIT_TRIES_MAX {
+            back_off(tries);
+            let is_open = may_commit_unconditionally(run, &self.list(Selection::Private)?);
+            let is_committed = self.manifest()?.manifest.has_committed(run);
+            if is_committed || !is_open {
+                return Ok(is_committed);
+            }
+        }
+        Err(DatasetError::data(format!(
+            "a worker has begun an --unsafe-commit, which cannot be stopped; repeat the run only if that worker has \
+             stopped and the manifest lacks {run}"
+        )))
+    }
+
     /// Removes the files in `_quipu/` of runs that have ended or died, to free their space for a new run.
     pub(crate) fn reclaim(&self) -> Result<(), DatasetError> {
         self.reclaim_among(&self.manifest()?.manifest, &self.list(Selection::Private)?)
@@ -167,10 +190,10 @@ impl DatasetDir {
         first_error(self.reconcile(&dead)?)
     }
 
-    /// Returns whether a run has an abort marker, or its process has exited.
+    /// Returns whether an abort marker has stopped a run, or its process has exited.
     fn is_dead(&self, run: &str, files: &[&StoredFile]) -> bool {
         if files.iter().any(|file| file.path == abort_marker(run)) {
-            return true;
+            return !may_commit_unconditionally(run, files.iter().copied());
         }
         // A run's process takes the owner lock before it writes a second file. With fewer than two files, a free lock
         // therefore does not prove that the process has exited.

@@ -37,6 +37,11 @@ pub(crate) fn commit_marker(run: &str) -> String {
     private_path(run, "committing")
 }
 
+/// Returns the prefix of the empty objects which signal that an attempt may write the manifest without a condition.
+pub(crate) fn unconditional_markers(run: &str) -> String {
+    private_path(run, "unconditional-")
+}
+
 /// Returns the path of the empty file which records that an overwrite failed to delete files of `run`.
 pub(super) fn undeleted_marker(run: &str) -> String {
     private_path(run, "undeleted")

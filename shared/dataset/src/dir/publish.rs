@@ -11,9 +11,9 @@ use quipu_calc::table::dataset::in_parallel;
 use quipu_node::files::{SharedDirs, SharedFileError};
 use quipu_node::objects::{ListScope, ObjectError, is_url};
 use quipu_spec::dataset::{DatasetFile, directory_of, run_of};
-use quipu_spec::storage::OTHER_MOUNT;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::Path;
+use std::sync::OnceLock;
 use std::{fs, io};
 use uuid::Uuid;
 
@@ -147,12 +147,19 @@ impl DatasetDir {
     /// Checks before the commit that the files which `new` drops from `old` can be removed. Otherwise other programs
     /// would read old and new rows together.
     pub(crate) fn check_removal(&self, old: &Manifest, new: &Manifest, run: &str) -> Result<(), DatasetError> {
-        if is_url(&self.root) {
-            return Ok(());
-        }
         let kept: HashSet<&str> = new.paths().collect();
         let mut replaced =
             Vec::from_iter(old.files().filter(|file| !kept.contains(&*file.path) && is_run_path(&file.path)));
+        if is_url(&self.root) {
+            // Stores check the permission to delete even for a key that does not exist.
+            let Some(file) = replaced.first() else { return Ok(()) };
+            let denied = |error: ObjectError| {
+                let error = error.with_note("this old file cannot be deleted, so nothing was committed");
+                DatasetError::object(&self.at(&file.path), error)
+            };
+            let absent = format!("{}quipu-{run}-probe", directory_of(&file.path));
+            return self.stores.delete(&self.at(&absent)).map_err(denied);
+        }
         for (directory, path) in one_per_directory(&replaced) {
             if self.mark_unused_link(path, new, run)? {
                 replaced.retain(|file| directory_of(&file.path) != directory);
@@ -184,7 +191,8 @@ impl DatasetDir {
         let staging = mount(MANIFEST)?;
         for path in one_per_directory(files).into_values() {
             if mount(path)? != staging {
-                return Err(failure(path, io::Error::new(io::ErrorKind::CrossesDevices, OTHER_MOUNT)));
+                let reason = "it is on another mount than the dataset's `_quipu/`, so nothing was committed";
+                return Err(failure(path, io::Error::new(io::ErrorKind::CrossesDevices, reason)));
             }
         }
         Ok(())
@@ -249,10 +257,18 @@ impl DatasetDir {
         let published = self.list_within(Selection::Published, &ListScope { stem, is_shallow: false })?;
         let sizes: HashMap<&str, u64> = published.iter().map(|file| (file.path.as_str(), file.bytes)).collect();
         let is_short = |index: &usize| sizes.get(files[*index].path.as_str()) != Some(&files[*index].bytes);
-        let short = Vec::from_iter((0..files.len()).filter(|index| copies[*index].is_ok()).filter(is_short));
+        let is_due = |index: &usize| !matches!(copies[*index], Err(ObjectError::NotFound)) && is_short(index);
+        let short = Vec::from_iter((0..files.len()).filter(is_due));
+        // A store may refuse copies and accept uploads. Stop after a failure, which a user without write access gets
+        // for every file.
+        let failure = OnceLock::<ObjectError>::new();
         let repeats = in_parallel(&short, UPLOADS_AT_ONCE, |index| {
+            failure.get().cloned().map_or(Ok(()), Err)?;
             let (from, to) = urls(files[*index]);
-            self.stores.copy_through_memory(&from, &to, files[*index].bytes)
+            self.stores.copy_through_memory(&from, &to, files[*index].bytes).map_err(|error| match error {
+                ObjectError::NotFound => error,
+                _ => failure.get_or_init(|| error).clone(),
+            })
         });
         short.into_iter().zip(repeats).for_each(|(index, repeat)| copies[index] = repeat);
 

@@ -341,7 +341,7 @@ impl DatasetWriter {
             if tries == 0 {
                 self.prepare(&inventory, &seen.manifest, nearby)?;
             }
-            if self.mode.replaces_rows() {
+            if self.mode.replaces_rows() && !self.may_count {
                 self.dir.check_removal(&seen.manifest, &new, &self.run.id)?;
             }
             new.abort(&marked_runs(&inventory.private));
@@ -364,14 +364,13 @@ impl DatasetWriter {
         Err(DatasetError::Contended { root: self.dir.root.clone() })
     }
 
-    /// If the store was unreachable, extends the error to say that the manifest may have been written anyway.
+    /// Extends a store's error to say that the manifest may have been written anyway, if that is so.
     fn in_doubt(&self, error: DatasetError) -> DatasetError {
         match error {
-            DatasetError::Object { url, error: ObjectError::Unavailable(reason) } if self.may_count => {
-                let id = &self.run.id;
-                let reason =
-                    format!("{reason}; the rows may be committed: repeat the run only if the manifest lacks {id}");
-                DatasetError::Object { url, error: ObjectError::Unavailable(reason) }
+            DatasetError::Object { url, error } if self.may_count => {
+                let note =
+                    format!("the rows may be committed: repeat the run only if the manifest lacks {}", self.run.id);
+                DatasetError::Object { url, error: error.with_note(&note) }
             }
             error => error,
         }

@@ -1,19 +1,20 @@
 //! Direct writes: workers write a job's files, and one worker commits or aborts them.
 
 use super::{DatasetWriter, OutputTarget, RunOrigin, UntypedColumns, WriteOptions, empty_results};
-use crate::dir::layout::is_final_path;
+use crate::dir::layout::{is_final_path, unconditional_markers};
 use crate::dir::{DatasetDir, Manifest};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::{Codec, ColumnarFile, Source};
 use quipu_node::files::SharedDirs;
-use quipu_node::objects::is_url;
+use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{CommitMode, DatasetCommit, DatasetSink, ShardFiles, run_of};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
 use std::io::{BufReader, Read};
 use std::sync::Arc;
+use uuid::Uuid;
 
 impl WriteOptions {
     /// Sets `spec.sink` and `spec.commit`, which tell workers where to write and how to commit. Only an embedded
@@ -59,6 +60,25 @@ impl DatasetWriter {
             spec.output_read = if self.mode.replaces_rows() { self.read.clone() } else { None };
             spec.copied_group_rows = copied_group_rows(spec, &SharedDirs::Any, &self.limits);
         }
+    }
+
+    /// Checks that this client sees the commit of a direct write whose result is `file_list`. All workers may agree on
+    /// other storage than the client's.
+    pub(super) fn confirm_direct(&self, file_list: &[u8]) -> Result<(), DatasetError> {
+        let shards = serde_json::Deserializer::from_slice(file_list).into_iter::<ShardFiles>().map_while(Result::ok);
+        let Some(file) = shards.flat_map(|shard| shard.files).next() else { return Ok(()) };
+        // The job has succeeded, so a failure to read the manifest must not make its user repeat it.
+        let is_absent = |run| self.dir.manifest().is_ok_and(|seen| !seen.manifest.has_committed(run));
+        if !run_of(&file.path).is_some_and(is_absent) {
+            return Ok(());
+        }
+        Err(DatasetError::InvalidData {
+            message: format!("a worker committed {}, which is not there", self.dir.at(&file.path)),
+            hint: Some(
+                "the rows are in the workers' storage, unless the dataset was deleted since; --direct needs storage that \
+                 this machine and all workers share",
+            ),
+        })
     }
 
     /// Returns whether the relative `path` is the final name of one of this run's files.
@@ -178,9 +198,23 @@ impl WorkerRun {
             self.0.write_empty_file()?;
             // If the commit fails, remove leftover files: the run may have been aborted meanwhile, and this attempt may
             // have written files after the abort.
-            self.0.commit().inspect_err(|_| drop(self.0.dir.reclaim()))?
+            self.announce_and_commit().inspect_err(|_| drop(self.0.dir.reclaim()))?
         };
         Ok(self.files_in(&manifest))
+    }
+
+    /// Commits the run. If an abort could not stop the commit, a marker makes it wait for the outcome.
+    fn announce_and_commit(&mut self) -> Result<Manifest, DatasetError> {
+        if !self.0.dir.is_unconditional {
+            return self.0.commit();
+        }
+        let marker = format!("{}{}", unconditional_markers(&self.0.run.id), Uuid::new_v4());
+        let committed = self.0.dir.mark(&marker).and_then(|()| self.0.commit());
+        if !self.0.may_count {
+            // If the marker stays, an abort reports the outcome as unknown.
+            let _ = self.0.dir.remove(&marker);
+        }
+        committed
     }
 
     /// Returns the paths in `file_list` whose files must be written again before the run can be committed.
@@ -207,10 +241,15 @@ impl WorkerRun {
         }
         let DatasetWriter { dir, run, .. } = &self.0;
         let runs = std::slice::from_ref(&run.id);
-        if dir.fence(runs)?.has_committed(&run.id) {
+        if dir.fence(runs)?.has_committed(&run.id)
+            || (dir.is_unconditional && dir.await_unconditional_commit(&run.id)?)
+        {
             return Ok(Some(self.files_in(&self.0.publish(&Manifest::default())?)));
         }
-        let mut failures = dir.reconcile(runs)?.into_iter();
+        // The outcome is certain even if hidden objects stay. The next writer that may delete them does so.
+        let mut failures = dir.reconcile(runs)?.into_iter().filter(|(path, error)| {
+            is_final_path(path) || !matches!(error, DatasetError::Object { error: ObjectError::Denied(_), .. })
+        });
         failures.find(|(path, _)| run_of(path) == Some(&run.id)).map_or(Ok(None), |(_, error)| Err(error))
     }
 

@@ -296,7 +296,10 @@ impl DatasetWriter {
         };
         Self {
             is_new_directory: !is_url(&location) && !Path::new(&location).exists(),
-            dir: DatasetDir { is_unconditional: options.unsafe_commit, ..DatasetDir::for_user(&location, &stores) },
+            dir: DatasetDir {
+                is_unconditional: options.unsafe_commit && is_url(&location),
+                ..DatasetDir::for_user(&location, &stores)
+            },
             options,
             mode,
             read,
@@ -343,9 +346,14 @@ impl DatasetWriter {
     }
 
     /// Reads all of the job's results and writes them as staged files. If workers write the files instead, the job
-    /// itself commits when it succeeds, and the returned commit does nothing. This method blocks.
+    /// itself commits when it succeeds, and the returned commit only confirms that. This method blocks.
     pub fn stage(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
-        if !self.options.direct && !self.is_repeat {
+        if self.options.direct {
+            let mut file_list = Vec::new();
+            results.read_to_end(&mut file_list).map_err(|error| DatasetError::data(error.to_string()))?;
+            return Ok(PendingCommit::new(move || self.confirm_direct(&file_list)));
+        }
+        if !self.is_repeat {
             let Err(error) = self.write_results(results) else {
                 return Ok(PendingCommit::new(move || self.commit().map(drop)));
             };
@@ -358,9 +366,7 @@ impl DatasetWriter {
         io::copy(results, &mut io::sink()).map_err(|error| DatasetError::data(error.to_string()))?;
         // A repeated run adds no files but still publishes, because the earlier run with the same idempotency key may
         // have been killed before it published its files.
-        Ok(PendingCommit::new(
-            move || if self.options.direct { Ok(()) } else { self.publish(&Manifest::default()).map(drop) },
-        ))
+        Ok(PendingCommit::new(move || self.publish(&Manifest::default()).map(drop)))
     }
 
     fn write_results(&mut self, results: &mut dyn Read) -> Result<(), DatasetError> {

@@ -72,6 +72,23 @@ fn from_response(status: &str, body: &str) -> ObjectError {
     ObjectError::Denied(format!("{reason}; {remedy}"))
 }
 
+/// Returns the denial of one key of a batch deletion, which S3 reports in a response with status 200.
+fn denied_deletion(cause: &str) -> Option<ObjectError> {
+    (cause.starts_with("DeleteObjects request failed for key") && cause.ends_with("(code: AccessDenied)"))
+        .then(|| ObjectError::Denied("AccessDenied; the credentials need the permission s3:DeleteObject".into()))
+}
+
+impl ObjectError {
+    /// Appends a note to the reason of a request that was denied or not answered.
+    #[must_use]
+    pub fn with_note(mut self, note: &str) -> Self {
+        if let Self::Denied(reason) | Self::NoCredentials(reason) | Self::Unavailable(reason) = &mut self {
+            *reason = format!("{reason}; {note}");
+        }
+        self
+    }
+}
+
 impl From<object_store::Error> for ObjectError {
     fn from(error: object_store::Error) -> Self {
         use object_store::Error as E;
@@ -88,6 +105,9 @@ impl From<object_store::Error> for ObjectError {
             return Self::NoCredentials(format!("neither the environment nor this machine has any; {remedy}"));
         }
         let cause = cause.to_string();
+        if let Some(denied) = denied_deletion(&cause) {
+            return denied;
+        }
         let answered = response(&cause).map(|(status, body)| (status, from_response(status, body)));
         match (&error, answered) {
             // Prefer the response to the error's variant here: `object_store` reports a web server's 405 as `NotFound`,

@@ -6,7 +6,11 @@ response      a write of the manifest is stored, and the connection is reset
 request       a write of the manifest is dropped
 unsupported   a conditional write gets 501
 mismatch      a write with If-Match gets 412
-denied        a copy gets 403
+revoked       as response, and all later requests with the key `dummy` get 403
+denied        a copy or an upload to the final key of a CSV file gets 403
+no-copy       a copy gets 403
+no-delete     a deletion is denied for each object, with status 200
+protected     as no-delete, outside _quipu/
 empty         a copy is taken for the upload of an empty object
 unsigned-N    an upload whose body is not signed gets the status N
 together      uploads of staged files wait until COUNT of them have arrived; the later ones pass
@@ -61,6 +65,10 @@ class Store(BaseHTTPRequestHandler):
     def body(self) -> bytes:
         return self.rfile.read(int(self.headers.get("Content-Length", 0)))
 
+    def is_revoked(self) -> bool:
+        is_dummy = "Credential=dummy/" in self.headers.get("Authorization", "")
+        return FAULT == "revoked" and is_dummy and any(key.endswith("manifest.json") for key in list(objects))
+
     def body_check(self) -> str:
         if self.headers.get("x-amz-content-sha256") != "UNSIGNED-PAYLOAD":
             return "signed"
@@ -81,6 +89,8 @@ class Store(BaseHTTPRequestHandler):
 
     def do_PUT(self) -> None:
         key, body = self.key(), self.body()
+        if self.is_revoked() or (key.endswith(".csv") and strikes("denied")):
+            return self.answer(403)
         if "x-amz-copy-source" in self.headers and not strikes("empty"):
             return self.copy()
         if key.endswith(".staged") and strikes("together", "one-denied"):
@@ -99,8 +109,8 @@ class Store(BaseHTTPRequestHandler):
             shell(environment["MEANWHILE"])
         if ("If-None-Match" in self.headers and key in objects) or self.headers.get("If-Match", etag(key)) != etag(key):
             return self.answer(412)
-        is_lost = key.endswith("manifest.json") and strikes("response", "request")
-        if not is_lost or FAULT == "response":
+        is_lost = key.endswith("manifest.json") and strikes("response", "request", "revoked")
+        if not is_lost or FAULT != "request":
             objects[key] = body
         if not is_lost:
             return self.answer(200)
@@ -113,7 +123,7 @@ class Store(BaseHTTPRequestHandler):
         source = objects.get(unquote(self.headers["x-amz-copy-source"]).removeprefix("lake/"))
         if source is None:
             return self.answer(404)
-        if strikes("denied"):
+        if strikes("no-copy"):
             return self.answer(403)
         if strikes("slow-copy"):
             shell(environment["MEANWHILE"])
@@ -126,7 +136,9 @@ class Store(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         key, query = self.key(), parse_qs(urlsplit(self.path).query)
-        if "list-type" in query:
+        if self.is_revoked():
+            self.answer(403)
+        elif "list-type" in query:
             entries = "".join(
                 f'<Contents><Key>{name}</Key><Size>{len(body)}</Size><ETag>"{sha256(body).hexdigest()}"</ETag>'
                 "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
@@ -148,9 +160,13 @@ class Store(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         """Deletes a batch of objects."""
         keys = [part.split("</Key>")[0] for part in self.body().decode().split("<Key>")[1:]]
-        for key in keys:
-            objects.pop(key, None)
-        deleted = "".join(f"<Deleted><Key>{key}</Key></Deleted>" for key in keys)
+        entry = "<Deleted><Key>{}</Key></Deleted>"
+        if strikes("no-delete") or ("_quipu/" not in keys[0] and strikes("protected")):
+            entry = "<Error><Key>{}</Key><Code>AccessDenied</Code><Message>Access Denied</Message></Error>"
+        else:
+            for key in keys:
+                objects.pop(key, None)
+        deleted = "".join(map(entry.format, keys))
         self.answer(200, f"<DeleteResult>{deleted}</DeleteResult>".encode())
 
 

@@ -59,10 +59,14 @@ impl DispatcherState {
                 self.shard_completed(Completed { worker, lease, busy_us, output });
             }
             WorkerEvent::ShardFailed { lease, reason, code: Some(code) } => {
+                let is_denied = code == Code::UrlNotAllowed.as_str();
+                // A commit needs more permissions than the storage check tests, and another worker may have them.
+                if is_denied && Stage::from_id(lease.job) == Some(Stage::Commit) && self.core.has_untried_node(&lease) {
+                    return self.attempt_failed(worker, lease, reason);
+                }
                 self.attempt_ended(&lease, AttemptOutcome::Failed, Some(&reason));
                 // Fail the job first, so that the rejection below frees the credit without retrying the shard.
                 if self.core.wants(&lease) {
-                    let is_denied = code == Code::UrlNotAllowed.as_str();
                     let reason = if is_denied { self.on_worker(worker, reason) } else { reason };
                     self.fail_job(lease.job, worker_error(code, reason));
                 }

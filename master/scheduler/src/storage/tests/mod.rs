@@ -344,6 +344,18 @@ fn single_worker_on_a_different_object_store_is_refused() {
 }
 
 #[test]
+fn workers_that_agree_on_a_store_without_the_dataset_are_refused() {
+    let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
+    write(&mut world).unwrap();
+    write(&mut world).unwrap();
+    assert_eq!(world.master_probes, 1);
+    for worker in world.workers() {
+        world.set(worker, Site::in_store(1));
+    }
+    assert_refused(&mut world, "than the master");
+}
+
+#[test]
 fn master_does_not_probe_an_unreachable_bucket_for_the_next_job() {
     let mut world = in_bucket(Site { stopped_until: 600_000, ..Site::in_store(SHARED) }, &[SHARED]);
     write(&mut world).unwrap();
