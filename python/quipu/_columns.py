@@ -1,13 +1,13 @@
 """Converts the columns of NumPy, pandas, polars and lists to Arrow and back."""
 
 from collections.abc import Iterable
-from datetime import date, datetime
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
 from ._errors import Error, EvaluationError, InputError, warn
+from ._objects import from_fixed_strings, from_objects
 from ._scalars import is_instance, nanoseconds_warning
 
 # The family of pandas dtypes that results get. With "numpy", only ints and booleans that have nulls become nullable.
@@ -33,12 +33,14 @@ def without_empty_chunks(column: pa.ChunkedArray) -> pa.ChunkedArray:
 
 def _converted(column: Any) -> pa.Array | pa.ChunkedArray:
     is_pandas = is_instance(column, "pandas", "Series", "Index")
-    if is_pandas and not isinstance(column.dtype, np.dtype):
-        categories = getattr(column.dtype, "categories", None)
-        if is_instance(categories, "pandas", "PeriodIndex", "DatetimeIndex"):
-            # pyarrow 18 reads categories through NumPy, which has no periods and no time zones.
-            codes = pa.array(column.array.codes, mask=column.array.isna())
-            return pa.DictionaryArray.from_arrays(codes, pa.array(categories), ordered=column.dtype.ordered)
+    if (is_pandas and not isinstance(column.dtype, np.dtype)) or is_instance(column, "pandas", "Categorical"):
+        categories: Any = getattr(column.dtype, "categories", None)
+        are_objects = categories is not None and categories.dtype == object and categories.inferred_type != "string"
+        # pyarrow 18 reads categories through NumPy, which has no periods and no time zones.
+        if are_objects or is_instance(categories, "pandas", "PeriodIndex", "DatetimeIndex"):
+            coded = column.array if is_pandas else column
+            codes = pa.array(coded.codes, mask=coded.isna())
+            return pa.DictionaryArray.from_arrays(codes, _converted(categories), ordered=coded.ordered)
         return pa.array(column)
     if is_pandas or isinstance(column, np.ndarray):
         mask = np.ma.getmaskarray(column).ravel() if isinstance(column, np.ma.MaskedArray) else None
@@ -50,13 +52,20 @@ def _converted(column: Any) -> pa.Array | pa.ChunkedArray:
         if values.dtype.kind in "mM":
             # pyarrow ignores the multiple in a unit such as 10s.
             values = values.astype(f"{values.dtype.kind}8[{np.datetime_data(values.dtype)[0]}]", copy=False)
+            # With a mask, it reads NaT as a number.
+            mask = None if mask is None else mask | np.isnat(values)
+        if values.dtype.kind in "SU":
+            return from_fixed_strings(values, mask)
         if values.dtype.kind in "OT":
-            return _of_objects(values.astype(object, copy=False), mask=mask, from_pandas=is_pandas)
+            return from_objects(values.astype(object, copy=False), mask=mask, from_pandas=is_pandas)
         return pa.array(values, mask=mask, from_pandas=is_pandas)
     if isinstance(column, list | range):
-        return _of_objects(column)
+        return from_objects(column)
     if is_instance(column, "pandas", "DataFrame") or is_instance(column, "polars", "DataFrame"):
         raise TypeError("it is a table; use quipu.map")
+    if is_instance(column, "polars", "Series") and is_instance(column.dtype, "polars", "Object"):
+        # polars exports the addresses of the objects.
+        raise TypeError("its dtype is Object")
     if hasattr(column, "__arrow_c_stream__"):
         return without_empty_chunks(pa.chunked_array(column))
     if hasattr(column, "__arrow_c_array__") or is_instance(column, "pandas.api.extensions", "ExtensionArray"):
@@ -64,17 +73,6 @@ def _converted(column: Any) -> pa.Array | pa.ChunkedArray:
     if callable(column):
         raise TypeError("it is a Python function, which a formula cannot call; use define=")
     raise TypeError(f"it is a {type(column).__name__}")
-
-
-def _of_objects(values: Iterable[object], **options: object) -> pa.Array | pa.ChunkedArray:
-    array = pa.array(values, **options)
-    # pyarrow coerces these mixtures: it drops the time of a datetime among dates, and reads a number as a date.
-    if pa.types.is_temporal(array.type) or pa.types.is_floating(array.type):
-        is_valid = np.asarray(array.is_valid())
-        classes = {type(value) for value, valid in zip(values, is_valid, strict=True) if valid}
-        if len({tuple(issubclass(own, kind) for kind in (datetime, date, bool)) for own in classes}) > 1:
-            raise TypeError("it mixes " + " and ".join(sorted(own.__name__ for own in classes)))
-    return array
 
 
 class Caveat(NamedTuple):
@@ -152,10 +150,29 @@ def to_pandas(column: pa.ChunkedArray, backend: Backend, index: object = None) -
         nullable |= {pa.float64(): pd.Float64Dtype(), pa.string(): pd.StringDtype()}
     elif not column.null_count:
         nullable = {}
+    if column.null_count:
+        nullable[pa.uint64()] = pd.UInt64Dtype()
+    mapper = pd.ArrowDtype if backend == "arrow" else nullable.get
     # The conversion of a table, unlike that of a column, gives writable arrays.
-    frame = pa.table({"": column}).to_pandas(types_mapper=pd.ArrowDtype if backend == "arrow" else nullable.get)
+    frame = pa.table({"": column}).to_pandas(types_mapper=mapper, integer_object_nulls=_floats_would_round(column))
     series = frame[""].rename(None)
     return series if index is None else series.set_axis(index)
+
+
+def _floats_would_round(column: pa.ChunkedArray, is_nested: bool = False) -> bool:
+    """Whether lists or structs have large ints beside nulls, which pyarrow converts to floats for pandas."""
+    kind = column.type
+    if not (is_nested or kind.num_fields):
+        return False
+    import pyarrow.compute as pc
+
+    if pa.types.is_struct(kind):
+        return any(_floats_would_round(child, True) for child in column.flatten())
+    if isinstance(kind, pa.ListType | pa.LargeListType | pa.FixedSizeListType) and not pa.types.is_map(kind):
+        return _floats_would_round(pc.list_flatten(column), True)
+    if not (pa.types.is_integer(kind) and column.null_count):
+        return False
+    return any(abs(end or 0) > 2**53 for end in pc.min_max(column).as_py().values())
 
 
 def _to_numpy(column: pa.ChunkedArray, is_masked: bool) -> Any:

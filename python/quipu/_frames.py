@@ -14,7 +14,8 @@ from ._errors import InputError
 from ._native import ArrowStream, KeptRows
 from ._results import Table, into_pandas, polars_frame
 from ._scalars import is_instance
-from ._take import take_arrow, take_pandas, take_polars
+from ._take import indexes_of, take_pandas, take_polars
+from ._take_arrow import take_arrow
 
 # polars shares categories between columns, so a column may use few of them.
 _SHARED_CATEGORIES_MAX = 30_000
@@ -42,6 +43,12 @@ class Layout(NamedTuple):
     is_collected: bool
 
 
+def _refuse_repeated(names: list[str]) -> None:
+    if len(set(names)) < len(names):
+        [(name, count)] = Counter(names).most_common(1)
+        raise InputError(f"the table has {count} columns named {name!r}; rename them", "repeated_variable")
+
+
 class Frame:
     """An Arrow table, whose results `wrap` converts. Subclasses hold other tables."""
 
@@ -55,9 +62,7 @@ class Frame:
         self._converted: dict[int, pa.ChunkedArray] = {}
         if not names:
             raise InputError("the table has no columns")
-        if len(set(names)) < len(names):
-            [(name, count)] = Counter(names).most_common(1)
-            raise InputError(f"the table has {count} columns named {name!r}; rename them", "repeated_variable")
+        _refuse_repeated(names)
 
     def column(self, index: int) -> pa.ChunkedArray:
         """Converts a column, once."""
@@ -131,7 +136,7 @@ class Frame:
         return kept.rename_columns([new or old for old, new in zip(kept.column_names, names, strict=True)])
 
     def _take(self, kept: Any, rows: KeptRows) -> Any:
-        return take_arrow(kept, rows)
+        return take_arrow(kept, indexes_of(rows))
 
     def _insert(self, kept: Any, computed: _Computed) -> object:
         for position, name, column in computed:
@@ -299,6 +304,7 @@ def frame_of(table: Any) -> Frame:
     if (engine := type(table).__module__.partition(".")[0].removeprefix("py")) in ("dask", "ray", "spark"):
         raise InputError(f"for a distributed table, use quipu.{engine}.map")
     if isinstance(table, Mapping):
+        _refuse_repeated(list(map(str, table)))
         aligned_series(table.values())
         table = {str(name): to_arrow(name, column) for name, column in table.items()}
     elif not hasattr(table, "__arrow_c_stream__"):

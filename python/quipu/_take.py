@@ -1,4 +1,4 @@
-"""Takes the rows that a job has kept from a pandas, polars or Arrow table."""
+"""Takes the rows that a job has kept from a pandas or polars table."""
 
 from collections.abc import Callable
 from functools import cache
@@ -10,6 +10,7 @@ import pyarrow as pa
 from ._blocks import block_arrays, index_of, like, with_block_arrays, with_chunks
 from ._native import KeptRows
 from ._results import polars_frame, table_of
+from ._take_arrow import take_column
 
 # With fewer rows, pandas takes from a RangeIndex, and keeps that class if the rows are evenly spaced.
 _SHARED_INDEXES_ROWS_MIN = 10_000
@@ -17,20 +18,6 @@ _SHARED_INDEXES_ROWS_MIN = 10_000
 
 def indexes_of(rows: KeptRows) -> Any:
     return np.ndarray(len(rows), "i8", rows.take([], None)[0][0])
-
-
-def take_arrow(table: pa.Table, rows: KeptRows) -> pa.Table:
-    indexes = indexes_of(rows)
-
-    def taken(column: pa.ChunkedArray) -> pa.Array | pa.ChunkedArray:
-        plain = {pa.string_view(): pa.large_string(), pa.binary_view(): pa.large_binary()}.get(column.type)
-        if plain is None:
-            return column.take(indexes)
-        # pyarrow cannot take from views. Version 18 crashes on exporting cast views, unless one is not inline.
-        long = pa.array(["x" * 13], plain)
-        return pa.concat_arrays([*column.cast(plain).take(indexes).chunks, long]).cast(column.type)[:-1]
-
-    return pa.table([taken(column) for column in table.columns], schema=table.schema)
 
 
 @cache
@@ -111,6 +98,8 @@ class _JointTake:
             chunks = array.__arrow_array__()
             self._texts.append(chunks if chunks.num_chunks == 1 or self._rows.ascend else chunks.combine_chunks())
             return lambda: with_chunks(array, self._texts[texts])
+        if type(array) is pd.arrays.ArrowExtensionArray:
+            return lambda: type(array)(take_column(array.__arrow_array__(), self.indexes))
         if type(array) in (pd.Categorical, pd.arrays.DatetimeArray, pd.arrays.TimedeltaArray):
             stored = self.add(array._ndarray)
             return lambda: array._from_backing_data(stored())
