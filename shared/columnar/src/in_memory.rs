@@ -3,18 +3,20 @@
 //! A job can refer to its table only by path. The batches are therefore attached to a placeholder Arrow file that
 //! contains just their schema, and readers of that file get the batches as its rows.
 
+use super::dictionary_arrays::{as_views, map_dictionaries};
 use super::guard::guarded;
-use super::ipc_file::{logical_types, with_views};
+use super::ipc_file::logical_types;
 use super::{ColumnarSchema, Source};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef, RecordBatch, make_array};
-use arrow_buffer::{BooleanBuffer, NullBuffer};
-use arrow_schema::{ArrowError, DataType, SchemaRef, TimeUnit};
+use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer};
+use arrow_schema::{ArrowError, DataType, SchemaBuilder, SchemaRef, TimeUnit};
 use arrow_select::concat::concat;
 use multiversion::multiversion;
 use quipu_spec::job::{TableFormat, TableSchema};
 use quipu_table_base::{FileRegistry, TableError};
+use std::collections::HashMap;
 use std::fs::File;
 use std::ops::{BitOr, Neg, Range};
 use std::sync::Arc;
@@ -53,7 +55,8 @@ impl MemoryTable {
             *end += batch.num_rows() as u64;
             Some(*end)
         }));
-        let batches = guarded(TableFormat::Arrow, || batches.iter().map(with_views).collect::<Result<_, _>>())?;
+        let types = with_nullability(types, batches);
+        let batches = guarded(TableFormat::Arrow, || with_views(batches))?;
         Ok(TABLES.insert(file, Self { types, batches, ends, nan_as_null, file: file.try_clone()? })?)
     }
 
@@ -145,6 +148,38 @@ impl MemoryTable {
     pub fn find(source: &Source) -> std::io::Result<Option<Arc<Self>>> {
         if let Source::File { file, .. } = source { TABLES.find(file) } else { Ok(None) }
     }
+}
+
+/// Makes those columns nullable whose dictionary has a null entry. The declared flag covers only the keys.
+fn with_nullability(mut types: SchemaRef, batches: &[RecordBatch]) -> SchemaRef {
+    for column in 0..types.fields().len() {
+        let mut arrays = batches.iter().map_while(|batch| batch.columns().get(column)?.as_any_dictionary_opt());
+        if !types.field(column).is_nullable() && arrays.any(|array| array.values().is_nullable()) {
+            let mut changed = SchemaBuilder::from(&*types);
+            Arc::make_mut(changed.field_mut(column)).set_nullable(true);
+            types = Arc::new(changed.finish());
+        }
+    }
+    types
+}
+
+/// Converts the dictionaries of `batches` [to views](as_views), each only once. The Arrow C interface makes a new array
+/// for every batch, so a shared dictionary is recognised by the addresses of its buffers.
+fn with_views(batches: &[RecordBatch]) -> Result<Vec<RecordBatch>, ArrowError> {
+    let mut known = HashMap::new();
+    let mut views_of = |values: &ArrayRef| {
+        let ty = values.data_type();
+        if !matches!(ty, DataType::Utf8 | DataType::LargeUtf8 | DataType::Binary | DataType::LargeBinary) {
+            return Arc::clone(values);
+        }
+        let data = values.to_data();
+        let buffers = Vec::from_iter(data.buffers().iter().map(Buffer::as_ptr));
+        let nulls = data.nulls().map(|nulls| (nulls.buffer().as_ptr(), nulls.offset()));
+        let key = (ty.clone(), data.offset(), data.len(), buffers, nulls);
+        Arc::clone(known.entry(key).or_insert_with(|| as_views(values)))
+    };
+    let viewed = |batch| map_dictionaries(batch, &mut |array| Ok(array.with_values(views_of(array.values()))));
+    batches.iter().cloned().map(viewed).collect()
 }
 
 /// Returns which values are not NaN, or `None` if none is NaN. `Lane` is an int as wide as a value.

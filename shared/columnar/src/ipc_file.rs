@@ -1,16 +1,16 @@
 //! Reads the record batches of an Arrow IPC file or stream.
 
+use super::dictionary_arrays::{VIEW_BYTES, has_unsupported_dictionary, map_dictionaries};
 use super::guard::{guarded, invalid};
-use super::ipc_layout::{FORMAT, IpcLayout, bad, block_bytes, check_block, read_layout, rows_of_block, unpacked_bytes};
+use super::ipc_dictionaries::{Dictionaries, Dictionary};
+use super::ipc_layout::{FORMAT, IpcLayout, bad, check_block, read_layout, rows_of_block};
+use super::ipc_message::read_columns;
 use super::metadata::with_retained_metadata;
 use super::schema::without_dictionaries;
-use super::{BATCH_BYTES_MAX, MemoryTable, ROW_BYTES_AT_ONCE, part_of_block};
-use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, BinaryViewArray, RecordBatch, StringViewArray};
-use arrow_buffer::Buffer;
-use arrow_ipc::reader::FileDecoder;
-use arrow_ipc::{Block, MetadataVersion};
-use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
+use super::{MemoryTable, ROW_BYTES_AT_ONCE, part_of_block};
+use arrow_array::RecordBatch;
+use arrow_ipc::Block;
+use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema, SchemaRef};
 use arrow_select::concat::concat_batches;
 use arrow_select::take::take;
 use quipu_kernel::budget::Charge;
@@ -19,18 +19,11 @@ use quipu_pages::{Decoded, KeptPages, Source};
 use quipu_spec::BLOCK_ROWS;
 use quipu_table_base::TableError;
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
-
-/// Size of a string view, and of the widest number.
-const VIEW_BYTES: u64 = 16;
+use std::sync::Arc;
 
 pub(super) struct IpcFile {
     source: Source,
-    /// The record batch decoder, which holds the dictionaries. It is created when rows are first decoded, so that a
-    /// caller that only needs the positions of rows never reads the dictionaries.
-    decoder: OnceLock<FileDecoder>,
-    version: MetadataVersion,
-    dictionaries: Vec<Block>,
+    dictionaries: Arc<Dictionaries>,
     /// The types of the columns in the file.
     stored: SchemaRef,
     /// The types of the columns, with each dictionary type replaced by the type of its values.
@@ -40,7 +33,6 @@ pub(super) struct IpcFile {
     pub(super) in_memory: Option<Arc<MemoryTable>>,
     /// The first row of each batch, followed by the total number of rows.
     pub(super) starts: Vec<u64>,
-    dictionary_bytes: u64,
 }
 
 impl std::fmt::Debug for IpcFile {
@@ -51,13 +43,7 @@ impl std::fmt::Debug for IpcFile {
 
 impl IpcFile {
     pub(super) fn open(source: Source) -> Result<Self, TableError> {
-        let IpcLayout { schema, version, dictionaries, batches, data_end } = read_layout(&source)?;
-        if let Some(field) = schema.fields().iter().find(|field| has_odd_dictionary(field.data_type(), true)) {
-            return Err(invalid(
-                FORMAT,
-                format_args!("column {:?} has a dictionary within {}", field.name(), field.data_type()),
-            ));
-        }
+        let IpcLayout { mut schema, dictionaries, batches, data_end } = read_layout(&source)?;
         for block in dictionaries.iter().chain(&batches) {
             check_block(block, data_end)?;
         }
@@ -73,31 +59,16 @@ impl IpcFile {
             next += batch.num_rows() as u64;
             starts.push(next);
         }
+        let dictionaries = Arc::new(Dictionaries::open(&source, &dictionaries)?);
+        let with_nullability = |(column, field): (usize, &FieldRef)| match &in_memory {
+            Some(table) if !field.is_nullable() && table.types().field(column).is_nullable() => {
+                Arc::new(Field::clone(field).with_nullable(true))
+            }
+            _ => dictionaries.with_nullability(field),
+        };
+        schema.fields = schema.fields.iter().enumerate().map(with_nullability).collect();
         let types = Arc::new(logical_types(&schema));
-        let stored = Arc::new(schema);
-        let mut dictionary_bytes = 0_u64;
-        for block in &dictionaries {
-            let unpacked = unpacked_bytes(&source, block)?;
-            dictionary_bytes = dictionary_bytes.saturating_add(unpacked + block.bodyLength().cast_unsigned());
-        }
-        if dictionary_bytes > BATCH_BYTES_MAX {
-            return Err(invalid(FORMAT, format_args!("its dictionaries take more than {BATCH_BYTES_MAX} bytes")));
-        }
-        let decoder = OnceLock::new();
-        Ok(Self { source, decoder, version, dictionaries, stored, types, batches, in_memory, starts, dictionary_bytes })
-    }
-
-    /// Returns the decoder of record batches. The caller must have charged the memory of the dictionaries.
-    fn decoder(&self) -> Result<&FileDecoder, TableError> {
-        if let Some(decoder) = self.decoder.get() {
-            return Ok(decoder);
-        }
-        let mut decoder = FileDecoder::new(Arc::clone(&self.stored), self.version);
-        for block in &self.dictionaries {
-            let bytes = block_bytes(&self.source, block)?;
-            guarded(FORMAT, || decoder.read_dictionary(block, &Buffer::from(bytes)))?;
-        }
-        Ok(self.decoder.get_or_init(|| decoder))
+        Ok(Self { source, dictionaries, stored: Arc::new(schema), types, batches, in_memory, starts })
     }
 
     pub(super) fn source(&self) -> &Source {
@@ -139,82 +110,20 @@ impl IpcFile {
     pub(super) fn rows(&self) -> u64 {
         self.starts.last().copied().unwrap_or(0)
     }
-
-    /// Decodes a record batch. Recent batches are cached, because consecutive shards often read the same batch.
-    fn batch(&self, number: usize, memory: &RunMemory, kept: &KeptPages) -> Result<Decoded, TableError> {
-        if let Some(batch) = self.in_memory.as_ref().and_then(|table| table.batches.get(number)) {
-            return Ok(Decoded::Batch(batch.clone(), Arc::new(memory.charge(0)?)));
-        }
-        let block = self.batches.get(number).ok_or_else(|| bad("there is no such record batch"))?;
-        let offset = block.offset().cast_unsigned();
-        if let Some(batch) = kept.get(offset) {
-            return Ok(batch);
-        }
-        // The batch's arrays borrow the bytes read from the file, without a copy.
-        let len = i64::from(block.metaDataLength()) + block.bodyLength();
-        let mut charge = memory.charge(len.cast_unsigned())?;
-        let bytes = block_bytes(&self.source, block)?;
-        let read = Source::Parts { parts: vec![(offset, bytes.clone())], len: self.bytes() };
-        memory.grow(&mut charge, unpacked_bytes(&read, block)?)?;
-        let decoder = self.decoder()?;
-        let batch = guarded(FORMAT, || decoder.read_record_batch(block, &Buffer::from(bytes)))?;
-        let rows = self.starts[number + 1] - self.starts[number];
-        let batch = batch.filter(|batch| batch.num_rows() as u64 == rows);
-        let batch = batch.ok_or_else(|| bad("a record batch has other rows than its header says"))?;
-        memory.grow(&mut charge, view_bytes(&batch))?;
-        let batch = guarded(FORMAT, || with_views(&batch))?;
-        let batch = Decoded::Batch(batch, Arc::new(charge));
-        kept.keep(offset, batch.clone());
-        Ok(batch)
-    }
-
-    /// Returns the given `rows` (at most one block) and `columns`, together with the memory charges of the decoded
-    /// record batches whose buffers the result refers to.
-    fn rows_of(
-        &self,
-        rows: &Range<u64>,
-        columns: &[usize],
-        memory: &RunMemory,
-        kept: &KeptPages,
-    ) -> Result<(RecordBatch, Vec<Arc<Charge>>), TableError> {
-        let (mut parts, mut charges) = (Vec::new(), Vec::new());
-        let mut at = rows.start;
-        while at < rows.end {
-            let number = self.starts.partition_point(|start| *start <= at).saturating_sub(1);
-            let end = self.starts.get(number + 1).copied().unwrap_or(at).min(rows.end);
-            if end <= at {
-                return Err(bad("it has fewer rows than its footer says"));
-            }
-            let Decoded::Batch(batch, charge) = self.batch(number, memory, kept)? else {
-                return Err(bad("there is no such record batch"));
-            };
-            let part = guarded(FORMAT, || {
-                let offset = usize::try_from(at - self.starts[number]).unwrap_or(usize::MAX);
-                let part = resolved(batch.project(columns)?.slice(offset, (end - at) as usize))?;
-                if let Some(table) = &self.in_memory { table.with_nulls(part, columns) } else { Ok(part) }
-            })?;
-            parts.push(part);
-            charges.push(charge);
-            at = end;
-        }
-        let rows = match &parts[..] {
-            [one] => one.clone(),
-            [] => return Err(bad("there are no such rows")),
-            [first, ..] => guarded(FORMAT, || concat_batches(&first.schema(), &parts))?,
-        };
-        Ok((rows, charges))
-    }
 }
 
 /// A reader of a row range of an IPC file.
 pub(super) struct IpcRows {
     file: Arc<IpcFile>,
     columns: Vec<usize>,
+    /// The dictionaries of `columns`, in depth-first order. Empty for a table in memory, whose batches have views.
+    dictionaries: Vec<Arc<Dictionary>>,
     rows: Range<u64>,
     batch_rows: u64,
     memory: Arc<RunMemory>,
     kept: Arc<KeptPages>,
-    _rows_charge: Charge,
+    /// The memory charge for the expanded dictionaries of the most recently returned rows.
+    rows_charge: Charge,
     /// The memory charges of the record batches that the most recently returned rows refer to.
     batch_charges: Vec<Arc<Charge>>,
 }
@@ -233,21 +142,97 @@ impl IpcRows {
         let row_bytes = row_bytes.sum::<u64>().max(1);
         let batch_rows = if whole_blocks { BLOCK_ROWS } else { part_of_block(ROW_BYTES_AT_ONCE / row_bytes) };
         let (memory, kept) = resources;
-        let rows_bytes = (2 * row_bytes).saturating_mul(batch_rows.min(rows.end - rows.start));
-        let rows_charge = memory.charge(rows_bytes.saturating_add(file.dictionary_bytes))?;
+        let mut dictionaries = Vec::new();
+        for field in columns.iter().map(|column| &file.stored.fields()[*column]) {
+            if has_unsupported_dictionary(field.data_type()) {
+                let (name, ty) = (field.name(), field.data_type());
+                return Err(invalid(
+                    FORMAT,
+                    format_args!(
+                        "column {name:?} has a dictionary within {ty}, which is not read; leave it out with --select"
+                    ),
+                ));
+            }
+            if file.in_memory.is_none() {
+                dictionaries.extend(file.dictionaries.read(&file.source, field, memory)?);
+            }
+        }
+        let rows_charge = memory.charge(0)?;
         let (memory, kept) = (Arc::clone(memory), Arc::clone(kept));
-        Ok(Self { file, columns, rows, batch_rows, memory, kept, _rows_charge: rows_charge, batch_charges: Vec::new() })
+        Ok(Self { file, columns, dictionaries, rows, batch_rows, memory, kept, rows_charge, batch_charges: Vec::new() })
     }
 
     /// Decodes the next `len` rows, or fewer if that many would take too much memory.
     pub(super) fn next_batch(&mut self, len: usize) -> Result<RecordBatch, TableError> {
-        let end = self.rows.end.min(self.rows.start + self.batch_rows.min(len as u64));
+        let last = self.rows.end.min(self.rows.start + self.batch_rows.min(len as u64));
         self.batch_charges.clear();
-        let rows = self.rows.start..end;
-        let (batch, charges) = self.file.rows_of(&rows, &self.columns, &self.memory, &self.kept)?;
-        self.batch_charges = charges;
-        self.rows.start = end;
+        self.rows_charge.shrink_to(0);
+        let mut parts = Vec::new();
+        let mut at = self.rows.start;
+        while at < last {
+            let starts = &self.file.starts;
+            let number = starts.partition_point(|start| *start <= at).saturating_sub(1);
+            let end = starts.get(number + 1).copied().unwrap_or(at).min(last);
+            if end <= at {
+                return Err(bad("it has fewer rows than its footer says"));
+            }
+            let offset = usize::try_from(at - starts[number]).unwrap_or(usize::MAX);
+            let batch = self.batch(number)?;
+            parts.push(self.expanded(&batch, offset, (end - at) as usize)?);
+            at = end;
+        }
+        self.rows.start = last;
+        match &parts[..] {
+            [one] => Ok(one.clone()),
+            [] => Err(bad("there are no such rows")),
+            [first, ..] => guarded(FORMAT, || concat_batches(&first.schema(), &parts)),
+        }
+    }
+
+    /// Decodes the reader's columns of a record batch. Recent batches are cached, because consecutive shards often read
+    /// the same batch.
+    fn batch(&mut self, number: usize) -> Result<RecordBatch, TableError> {
+        let file = &*self.file;
+        if let Some(batch) = file.in_memory.as_ref().and_then(|table| table.batches.get(number)) {
+            return guarded(FORMAT, || batch.project(&self.columns));
+        }
+        let block = file.batches.get(number).ok_or_else(|| bad("there is no such record batch"))?;
+        let offset = block.offset().cast_unsigned();
+        // Another reader may have cached other columns. Fields are compared by address, because names may repeat.
+        let fields = self.columns.iter().map(|column| Arc::as_ptr(&file.stored.fields()[*column]));
+        if let Some(Decoded::Batch(batch, charge)) = self.kept.get(offset)
+            && batch.schema_ref().fields().iter().map(Arc::as_ptr).eq(fields)
+        {
+            self.batch_charges.push(charge);
+            return Ok(batch);
+        }
+        let values = self.dictionaries.iter().map(|own| (own.id, Arc::clone(&own.values))).collect();
+        let (batch, charge) = read_columns(&file.source, block, (&file.stored, &self.columns), &values, &self.memory)?;
+        if batch.num_rows() as u64 != file.starts[number + 1] - file.starts[number] {
+            return Err(bad("a record batch has other rows than its header says"));
+        }
+        let charge = Arc::new(charge);
+        self.kept.keep(offset, Decoded::Batch(batch.clone(), Arc::clone(&charge)));
+        self.batch_charges.push(charge);
         Ok(batch)
+    }
+
+    /// Returns a slice of `batch` in which the keys of dictionaries are replaced by their values.
+    fn expanded(&mut self, batch: &RecordBatch, offset: usize, len: usize) -> Result<RecordBatch, TableError> {
+        let mut dictionaries = self.dictionaries.iter();
+        let mut charged = Ok(());
+        let rows = guarded(FORMAT, || {
+            let rows = map_dictionaries(batch.slice(offset, len), &mut |array| {
+                // Concatenating the slices copies the values once more.
+                let bytes = (2 * copied_bytes(array.data_type())).saturating_mul(array.len() as u64);
+                charged = self.memory.grow(&mut self.rows_charge, bytes);
+                charged.as_ref().map_err(|error| ArrowError::MemoryError(error.to_string()))?;
+                take(dictionaries.next().map_or(array.values(), |own| &own.views), array.keys(), None)
+            })?;
+            if let Some(table) = &self.file.in_memory { table.with_nulls(rows, &self.columns) } else { Ok(rows) }
+        });
+        charged?;
+        rows
     }
 }
 
@@ -263,72 +248,7 @@ fn copied_bytes(ty: &DataType) -> u64 {
     }
 }
 
-/// Returns whether `ty` contains an unsupported dictionary: a dictionary inside another type, or a dictionary of nested
-/// values.
-fn has_odd_dictionary(ty: &DataType, top: bool) -> bool {
-    match ty {
-        DataType::Dictionary(_, value) => !top || value.is_nested() || matches!(**value, DataType::Dictionary(..)),
-        DataType::List(field) | DataType::LargeList(field) | DataType::FixedSizeList(field, _) => {
-            has_odd_dictionary(field.data_type(), false)
-        }
-        DataType::ListView(field) | DataType::LargeListView(field) | DataType::Map(field, _) => {
-            has_odd_dictionary(field.data_type(), false)
-        }
-        DataType::RunEndEncoded(_, field) => has_odd_dictionary(field.data_type(), false),
-        DataType::Struct(fields) => fields.iter().any(|field| has_odd_dictionary(field.data_type(), false)),
-        DataType::Union(fields, _) => fields.iter().any(|(_, field)| has_odd_dictionary(field.data_type(), false)),
-        _ => false,
-    }
-}
-
 /// Returns the types that readers see, in which each dictionary type is replaced by the type of its values.
 pub(super) fn logical_types(stored: &Schema) -> Schema {
     with_retained_metadata(without_dictionaries(stored), stored.metadata(), FORMAT)
-}
-
-/// Returns the bytes that [`with_views`] allocates.
-fn view_bytes(batch: &RecordBatch) -> u64 {
-    let values =
-        batch.columns().iter().filter_map(|column| Some(column.as_any_dictionary_opt()?.values().len() as u64));
-    values.sum::<u64>() * VIEW_BYTES
-}
-
-/// Converts the strings and bytes in dictionaries to views, so that repeating a value copies no bytes.
-pub(super) fn with_views(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-    let viewed = |column: &ArrayRef| -> ArrayRef {
-        let Some(dictionary) = column.as_any_dictionary_opt() else { return Arc::clone(column) };
-        let values = dictionary.values();
-        let views: ArrayRef = match values.data_type() {
-            DataType::Utf8 => Arc::new(StringViewArray::from(values.as_string::<i32>())),
-            DataType::LargeUtf8 => Arc::new(StringViewArray::from(values.as_string::<i64>())),
-            DataType::Binary => Arc::new(BinaryViewArray::from(values.as_binary::<i32>())),
-            DataType::LargeBinary => Arc::new(BinaryViewArray::from(values.as_binary::<i64>())),
-            _ => return Arc::clone(column),
-        };
-        dictionary.with_values(views)
-    };
-    with_columns(batch, batch.columns().iter().map(viewed).collect())
-}
-
-/// Replaces each dictionary column by its decoded values.
-fn resolved(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
-    if batch.columns().iter().all(|column| column.as_any_dictionary_opt().is_none()) {
-        return Ok(batch);
-    }
-    let column = |column: &ArrayRef| match column.as_any_dictionary_opt() {
-        None => Ok(Arc::clone(column)),
-        Some(dictionary) => take(dictionary.values(), dictionary.keys(), None),
-    };
-    with_columns(&batch, batch.columns().iter().map(column).collect::<Result<_, _>>()?)
-}
-
-/// Returns a copy of `batch` whose arrays are replaced by `columns`. The new arrays may have different types.
-fn with_columns(batch: &RecordBatch, columns: Vec<ArrayRef>) -> Result<RecordBatch, ArrowError> {
-    let field = |(field, column): (&Arc<Field>, &ArrayRef)| {
-        let ty = column.data_type().clone();
-        Field::new(field.name(), ty, field.is_nullable()).with_metadata(field.metadata().clone())
-    };
-    let fields: Vec<Field> = batch.schema().fields().iter().zip(&columns).map(field).collect();
-    let options = arrow_array::RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-    RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)
 }

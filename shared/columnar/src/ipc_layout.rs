@@ -3,7 +3,7 @@
 
 use super::guard::{guarded, invalid};
 use super::{BATCH_BYTES_MAX, FOOTER_BYTES_MAX};
-use arrow_ipc::{Block, MetadataVersion};
+use arrow_ipc::Block;
 use arrow_schema::Schema;
 use bytes::{Buf, Bytes};
 use quipu_pages::Source;
@@ -30,7 +30,6 @@ pub(super) fn bad(reason: &str) -> TableError {
 /// The schema of a file or stream, and the locations of its messages.
 pub(super) struct IpcLayout {
     pub(super) schema: Schema,
-    pub(super) version: MetadataVersion,
     pub(super) dictionaries: Vec<Block>,
     pub(super) batches: Vec<Block>,
     pub(super) data_end: u64,
@@ -79,15 +78,15 @@ fn read_footer(source: &Source) -> Result<IpcLayout, TableError> {
     }
     let footer_at = tail_at.checked_sub(footer_bytes).ok_or_else(|| bad("its footer is longer than the file"))?;
     let footer = read(footer_at, footer_bytes as usize)?;
-    let (schema, version, dictionaries, batches) = guarded(FORMAT, || {
+    let (schema, dictionaries, batches) = guarded(FORMAT, || {
         let footer = arrow_ipc::root_as_footer(&footer).map_err(|error| error.to_string())?;
         let schema = footer.schema().ok_or("its footer has no schema")?;
         let schema = schema_of(schema)?;
         let blocks = |list: Option<_>| list.into_iter().flatten().copied().collect::<Vec<Block>>();
         let found = (blocks(footer.dictionaries()), blocks(footer.recordBatches()));
-        Ok::<_, String>((schema, footer.version(), found.0, found.1))
+        Ok::<_, String>((schema, found.0, found.1))
     })?;
-    Ok(IpcLayout { schema, version, dictionaries, batches, data_end: footer_at })
+    Ok(IpcLayout { schema, dictionaries, batches, data_end: footer_at })
 }
 
 /// Reads the header of each message, and skips its body.
@@ -109,10 +108,7 @@ fn walk_stream(source: &Source) -> Result<IpcLayout, String> {
         let message = message_of(&head)?;
         let block = Block::new(at.cast_signed(), len as i32, message.bodyLength());
         match (message.header_as_schema(), message.header_as_dictionary_batch()) {
-            (Some(schema), _) if at == 0 => {
-                let schema = schema_of(schema)?;
-                first = Some((schema, message.version()));
-            }
+            (Some(schema), _) if at == 0 => first = Some(schema_of(schema)?),
             (_, Some(dictionary)) if ids.insert(dictionary.id()) || dictionary.isDelta() => dictionaries.push(block),
             (_, Some(_)) => {
                 return Err("the stream replaces a dictionary, which is not read; unify its dictionaries".into());
@@ -124,8 +120,8 @@ fn walk_stream(source: &Source) -> Result<IpcLayout, String> {
         }
         at = (at + len).saturating_add(message.bodyLength().cast_unsigned());
     }
-    let (schema, version) = first.ok_or("the stream does not begin with a schema")?;
-    Ok(IpcLayout { schema, version, dictionaries, batches, data_end: at })
+    let schema = first.ok_or("the stream does not begin with a schema")?;
+    Ok(IpcLayout { schema, dictionaries, batches, data_end: at })
 }
 
 /// Checks that an IPC message lies within the file and does not exceed the size limits.
@@ -145,18 +141,12 @@ pub(super) fn check_block(block: &Block, data_end: u64) -> Result<(), TableError
     }
 }
 
-pub(super) fn block_bytes(source: &Source, block: &Block) -> Result<Bytes, TableError> {
-    let len = i64::from(block.metaDataLength()) + block.bodyLength();
-    let bytes = source.read(block.offset().cast_unsigned(), usize::try_from(len).unwrap_or(usize::MAX));
-    bytes.map_err(|error| invalid(FORMAT, error))
-}
-
-fn head_of(source: &Source, block: &Block) -> Result<Bytes, String> {
+pub(super) fn head_of(source: &Source, block: &Block) -> Result<Bytes, String> {
     let len = usize::try_from(block.metaDataLength()).map_err(|error| error.to_string())?;
     source.read(block.offset().cast_unsigned(), len).map_err(|error| error.to_string())
 }
 
-fn message_of(head: &[u8]) -> Result<arrow_ipc::Message<'_>, String> {
+pub(super) fn message_of(head: &[u8]) -> Result<arrow_ipc::Message<'_>, String> {
     let skipped = if head.starts_with(&CONTINUATION) { 8 } else { 4 };
     arrow_ipc::root_as_message(head.get(skipped..).ok_or("a message is cut off")?).map_err(|error| error.to_string())
 }

@@ -2,6 +2,7 @@
 
 mod datasets;
 mod footers;
+mod ipc;
 mod pages;
 mod sharing;
 
