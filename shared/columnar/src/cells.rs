@@ -220,7 +220,8 @@ impl Cells<'_> {
             if i64::try_from(*value).is_err() && !self.is_null(row) {
                 let variable = &self.column.variable;
                 let message = format!(
-                    "column {variable:?} holds {value}, over the greatest int; --types {variable}=float reads it"
+                    "column {variable:?} holds {value}, over the greatest int; --types {variable}=float reads it, \
+                     and {variable}=decimal keeps all digits"
                 );
                 faults.push((row, self.fault(row, Code::CellType, message)));
             }
@@ -408,7 +409,7 @@ fn decimal_from_units(units: i128, scale: i8) -> Option<Decimal> {
 }
 
 /// Converts a decimal's unscaled digits to the nearest float. A 256-bit decimal may have more digits than [`Decimal`].
-fn decimal(digits: &mut String, scale: i8) -> f64 {
+pub(super) fn decimal(digits: &mut String, scale: i8) -> f64 {
     match (digits.parse::<i128>(), u8::try_from(scale)) {
         (Ok(units), Ok(scale)) if scale <= DIGITS_MAX => nearest_float(units, scale),
         _ => {

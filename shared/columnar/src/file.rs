@@ -6,11 +6,13 @@ use super::ipc_layout::{STREAM_INDEX_BYTES_MAX, is_stream};
 use super::packed::Packing;
 use super::parquet_file::ParquetFile;
 use super::schema::arrow_schema;
-use super::{ColumnarSchema, FOOTER_BYTES_MAX};
+use super::{ColumnarReader, ColumnarSchema, Decode, FOOTER_BYTES_MAX, RowsRequest};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, OffsetSizeTrait};
 use arrow_schema::{DataType, Schema, SchemaRef};
 use parquet::file::statistics::Statistics;
+use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::memory::RunMemory;
 use quipu_pages::Source;
 use quipu_spec::job::{TableFormat, TableSchema};
 use quipu_table_base::cell::EXACT_INT_MAX;
@@ -23,6 +25,9 @@ const NESTED_VALUE_BYTES: u64 = 8;
 
 /// Memory used by an open file, as a multiple of its footer's size.
 const OPENED_FACTOR: u64 = 8;
+
+/// Memory limit for scanning a column while a job is planned.
+const SEARCH_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// An open file whose footer is read and checked.
 #[derive(Clone, Debug)]
@@ -131,6 +136,22 @@ impl ColumnarFile {
             let Some(Statistics::Int64(own)) = file.footer.statistics(group, leaf) else { return false };
             own.min_opt().into_iter().chain(own.max_opt()).any(|bound| bound.unsigned_abs() > EXACT_INT_MAX)
         })
+    }
+
+    /// Returns the index of the column `name`, or else of one that differs only in letter case and surrounding blanks.
+    pub(super) fn column_named(&self, name: &str) -> Option<usize> {
+        let fields = self.types().fields();
+        let exact = fields.iter().position(|field| field.name() == name);
+        exact.or_else(|| fields.iter().position(|field| same_name(field.name(), name)))
+    }
+
+    /// Creates a reader of the first `rows` rows of one column, with a memory budget of its own.
+    pub(super) fn read_column(&self, column: usize, rows: u64) -> Result<ColumnarReader, TableError> {
+        let (kept, rows) = (Some(vec![column]), 0..rows);
+        let request =
+            RowsRequest { wanted: &[], decode: Decode::All, kept, whole_blocks: false, rows, predicates: &[] };
+        let memory = RunMemory::new(ByteBudget::new("the search for lost digits", SEARCH_BYTES_MAX));
+        self.read(&self.schema()?.schema, request, &memory, &Arc::default())
     }
 
     /// Returns the file's length.

@@ -44,6 +44,7 @@ mod scan;
 mod schema;
 mod statistics;
 mod times;
+mod wide_keys;
 
 pub use cells::fill;
 pub use common_type::{caveat, common_field, may_append};
@@ -68,6 +69,7 @@ pub use schema::{
 };
 pub use statistics::{ColumnBounds, RowPredicate};
 pub use times::{StoredTime, has_whole_microseconds};
+pub use wide_keys::WideKeySearch;
 
 use quipu_spec::BLOCK_ROWS;
 

@@ -1,23 +1,18 @@
 //! The parts of a stored timestamp that formulas do not see: its time zone and its nanoseconds.
 
+use super::ColumnarFile;
 use super::nested::nested_field;
-use super::schema::{ColumnarSchema, arrow_schema};
-use super::{ColumnarFile, Decode, RowsRequest};
+use super::schema::arrow_schema;
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampNanosecondType;
 use arrow_schema::{DataType, TimeUnit};
-use quipu_kernel::budget::ByteBudget;
-use quipu_kernel::memory::RunMemory;
 use quipu_pages::Source;
 use quipu_spec::block::Block;
 use quipu_spec::job::{TableFormat, TableSchema};
+use quipu_table_base::TableError;
 use quipu_table_base::names::words;
-use quipu_table_base::{TableError, same_name};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-/// Memory limit for scanning a timestamp column to find out whether any value has digits below a microsecond.
-const SEARCH_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const UTC_NAMES: [&str; 8] = ["", "UTC", "Etc/UTC", "Z", "GMT", "Etc/GMT", "+00:00", "-00:00"];
 
 /// A timestamp column of a columnar table, or a timestamp field inside a struct or list column.
@@ -89,17 +84,11 @@ pub fn has_whole_microseconds(
 ) -> Result<bool, TableError> {
     let file = ColumnarFile::open(format, source)?;
     let fields = file.types().fields();
-    let exact = fields.iter().position(|field| field.name() == name);
-    let column = exact.or_else(|| fields.iter().position(|field| same_name(field.name(), name)));
     let is_fine = |column: &usize| matches!(fields[*column].data_type(), DataType::Timestamp(TimeUnit::Nanosecond, _));
-    let Some(column) = column.filter(is_fine) else { return Ok(true) };
+    let Some(column) = file.column_named(name).filter(is_fine) else { return Ok(true) };
     let Some(left) = rows_left.checked_sub(file.rows()) else { return Ok(false) };
     *rows_left = left;
-    let (kept, rows) = (Some(vec![column]), 0..file.rows());
-    let request = RowsRequest { wanted: &[], decode: Decode::All, kept, whole_blocks: false, rows, predicates: &[] };
-    let memory = RunMemory::new(ByteBudget::new("the search for nanoseconds", SEARCH_BYTES_MAX));
-    let schema = ColumnarSchema::new(format, file.types())?.schema;
-    let mut reader = file.read(&schema, request, &memory, &Arc::default())?;
+    let mut reader = file.read_column(column, file.rows())?;
     while let Some(batch) = reader.next_block(&mut Block::default())? {
         let times = batch.column(0).as_primitive_opt::<TimestampNanosecondType>();
         if times.is_none_or(|times| times.iter().flatten().any(|time| time % 1_000 != 0)) {

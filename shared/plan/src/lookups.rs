@@ -113,7 +113,7 @@ impl TableOpener {
     }
 
     pub(crate) fn warn_of_lookup(&self, name: &str, table: &OpenTable) {
-        table.advisories.iter().for_each(|text| self.observer.advise(text));
+        table.advisories.iter().for_each(|text| self.observer.advise(&with_lookup_options(name, text)));
         for warning in &table.warnings {
             self.observer.warn(&format!("{}: {}", table.name, with_lookup_options(name, warning)));
         }

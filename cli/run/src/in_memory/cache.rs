@@ -94,7 +94,7 @@ impl PlanKey {
         config: &Arc<KnownConfig>,
     ) -> Option<Self> {
         let fields = table.types().fields();
-        let reads_rows = !query.lookups.is_empty() || fields.iter().any(|field| has_nanoseconds(field.data_type()));
+        let reads_rows = !query.lookups.is_empty() || fields.iter().any(|field| may_lose_digits(field.data_type()));
         if reads_rows || fields.len() > COLUMNS_MAX {
             return None;
         }
@@ -128,10 +128,14 @@ impl PlanKey {
     }
 }
 
-/// Returns whether a type has nanoseconds. The planner reads such columns, to warn about digits below a microsecond.
-fn has_nanoseconds(ty: &DataType) -> bool {
+/// Returns whether a type has nanoseconds or wide decimals. The planner reads such columns, to warn about lost digits.
+fn may_lose_digits(ty: &DataType) -> bool {
     match ty {
-        DataType::Dictionary(_, values) => has_nanoseconds(values),
-        _ => matches!(ty, DataType::Timestamp(TimeUnit::Nanosecond, _)),
+        DataType::Dictionary(_, values) => may_lose_digits(values),
+        DataType::Struct(fields) => fields.iter().any(|field| may_lose_digits(field.data_type())),
+        DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) => {
+            may_lose_digits(item.data_type())
+        }
+        _ => matches!(ty, DataType::Timestamp(TimeUnit::Nanosecond, _) | DataType::Decimal256(..)),
     }
 }

@@ -8,7 +8,7 @@ use super::written::{keep_misread_as_text, respell_partition, restore_types};
 use crate::dir::layout::{dataset_dirs, enclosing_dirs};
 use crate::dir::{DatasetVersion, WrittenTypes};
 use crate::error::DatasetError;
-use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
+use quipu_calc::table::columnar::{StoredTime, WideKeySearch, has_whole_microseconds, same_name};
 use quipu_calc::table::dataset::{
     OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, common_text_type, given_type, in_parallel, respell_keys,
     respelled_keys, unite,
@@ -24,8 +24,8 @@ use std::sync::atomic::Ordering;
 
 /// The number of rows that are sampled from every file, in addition to the first rows of the table.
 const ROWS_OF_EACH: u64 = 100;
-/// Limits on the rows and files that are searched for timestamps with nonzero nanoseconds. A larger table is assumed to
-/// contain some.
+/// Limits on the rows and files that are searched for digits that formulas lose. A larger table is assumed to contain
+/// nonzero nanoseconds.
 const SEARCHED_ROWS_MAX: u64 = 1 << 20;
 const SEARCHED_FILES_MAX: usize = 32;
 /// Limits on the excluded files that are consulted for a schema, and on the size of the temporary copy of each.
@@ -83,6 +83,7 @@ impl PartReader<'_> {
         self.remark_on_times(&parts, &mut inferred)?;
         self.warn_of_merged_keys(&parts, &mut inferred)?;
         self.warn_of_types(&parts, &files, &columns, &mut inferred);
+        self.warn_of_wide_keys(&parts, &mut inferred, &mut advisories);
         let has_null_key = (0..columns.len()).any(|index| files.iter().all(|(_, values)| values[index].is_none()));
         let has_other_schema =
             (has_null_key || parts.len() < files.len()) && files.iter().all(|(file, _)| may_reread(file));
@@ -223,6 +224,25 @@ impl PartReader<'_> {
                 let texts = files.iter().filter_map(|(_, values)| values[index].as_deref()).collect();
                 let kept = parts.iter().filter_map(|ready| ready.part.values[index].as_deref()).collect();
                 table.warn_of_text_key(key, (&texts, &kept), &usage.roles, &usage.comparisons);
+            }
+        }
+    }
+
+    /// Warns of keys that are wide decimals and lose digits. Unless keys are known to merge, the result may be right.
+    fn warn_of_wide_keys(&self, parts: &[ReadyPart], table: &mut Inferred, advisories: &mut Vec<String>) {
+        let (usage, types) = (&self.options.usage, self.options.types_text());
+        for mut search in WideKeySearch::all(&table.schema, &usage.words, SEARCHED_ROWS_MAX) {
+            let key @ TableColumn { name, variable, .. } = &search.key;
+            if usage.has(ColumnRole::Key, key) && usage.evaluates(variable, name) && given_type(&types, name).is_none()
+            {
+                for ready in parts.iter().take(SEARCHED_FILES_MAX) {
+                    // The job itself reports an unreadable file.
+                    let _ = self.read_footer(ready, |file| search.read(file));
+                }
+            }
+            match search.warning() {
+                Some(text) if search.merges() => table.warnings.push(TableWarning { column: None, text }),
+                text => advisories.extend(text),
             }
         }
     }

@@ -156,6 +156,11 @@ impl TableUse {
         role.applies(&self.roles, column)
     }
 
+    /// Returns whether a formula reads the column with this variable and header, as opposed to the job copying it.
+    pub(super) fn evaluates(&self, variable: &str, header: &str) -> bool {
+        self.words.difference(&self.copied_words).any(|word| same_name(word, variable) || same_name(word, header))
+    }
+
     /// Returns whether the job may need the parsed values of `column`, as opposed to only copying its text to the
     /// output.
     pub(super) fn parses(&self, column: &TableColumn) -> bool {

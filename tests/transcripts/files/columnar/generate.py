@@ -213,6 +213,21 @@ def metadata() -> None:
     pq.write_table(table, "metadata/geo.parquet")
 
 
+def wide_keys() -> None:
+    for name, last, ty in [("a", 1, pa.decimal256(50, 1)), ("b", 2, pa.decimal256(60, 2))]:
+        values = {"long": Decimal(10**40 + last), "id": Decimal(10**20 + last), "short": Decimal(f"-0.{last}")}
+        columns = {column: pa.array([value], ty) for column, value in values.items()}
+        write(f"wide/{name}.parquet", columns | {"s": pa.StructArray.from_arrays([columns["id"]], ["id"]), "n": [last]})
+
+
+def nested_zeros() -> None:
+    floats = [0.0, -0.0, float("nan"), -float("nan"), 1.0, None]
+    lists = pa.array([[x] for x in floats])
+    maps = pa.array([[("k", x)] for x in floats], pa.map_(pa.string(), pa.float32()))
+    halves = lists.cast(pa.list_(pa.float16(), 1))
+    write("zeros.parquet", {"id": range(6), "l": lists, "s": [{"a": [x]} for x in floats], "m": maps, "h": halves})
+
+
 def drift() -> None:
     write("drift/added/p=1/a.parquet", {"x": [7, 9], "n": pa.nulls(2)})
     write("drift/added/p=2/a.parquet", {"x": [7.5], "y": [1], "n": [2.5]})
@@ -226,3 +241,5 @@ if __name__ == "__main__":
     for step in (times, checksums, old_writers, big_endian, pairs, float32, encodings, copies, logical_types, metadata):
         step()
     drift()
+    wide_keys()
+    nested_zeros()
