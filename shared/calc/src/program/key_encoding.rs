@@ -2,8 +2,10 @@
 //! ascending and descending order, -0 equals 0, and NaN is the greatest number.
 
 use arrow_array::cast::AsArray;
-use arrow_array::types::{Float32Type, Float64Type};
-use arrow_array::{ArrayRef, BooleanArray, Decimal128Array, Float64Array, Int64Array, LargeStringArray, StringArray};
+use arrow_array::types::{ArrowPrimitiveType, Float16Type, Float32Type, Float64Type};
+use arrow_array::{
+    ArrayRef, BooleanArray, Decimal128Array, Float64Array, Int64Array, LargeStringArray, StringArray, make_array,
+};
 use arrow_buffer::NullBuffer;
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{ArrowError, DataType, SortOptions};
@@ -34,13 +36,22 @@ impl KeyEncoder {
     }
 }
 
-/// Normalises floats for sorting, so that -0 equals 0 and every NaN comes after all numbers. This is needed because
+/// Normalises floats at any depth, so that -0 equals 0 and every NaN comes after all numbers. This is needed because
 /// Arrow's row format orders floats by their bits, and the sign bit of a NaN depends on the processor.
 pub fn canonical_floats(column: &ArrayRef) -> ArrayRef {
     if let Some(floats) = column.as_primitive_opt::<Float64Type>() {
         Arc::new(floats.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN.abs() } else { x + 0.0 }))
     } else if let Some(floats) = column.as_primitive_opt::<Float32Type>() {
         Arc::new(floats.unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN.abs() } else { x + 0.0 }))
+    } else if let Some(floats) = column.as_primitive_opt::<Float16Type>() {
+        type Half = <Float16Type as ArrowPrimitiveType>::Native;
+        Arc::new(floats.unary::<_, Float16Type>(|x| if x.is_nan() { Half::NAN } else { x + Half::ZERO }))
+    } else if column.data_type().is_nested() {
+        let data = column.to_data();
+        let children = data.child_data().iter().map(|child| canonical_floats(&make_array(child.clone())).to_data());
+        let children = children.collect();
+        // The children keep their types, lengths and nulls, so the result is valid if the column is.
+        data.into_builder().child_data(children).build().map_or_else(|_| Arc::clone(column), make_array)
     } else {
         Arc::clone(column)
     }
