@@ -3,7 +3,7 @@
 use super::cells::fill;
 use super::schema::is_conflict;
 use arrow_array::cast::AsArray;
-use arrow_array::types::{Decimal256Type, Int32Type, Int64Type};
+use arrow_array::types::{Decimal256Type, DecimalType, Int32Type, Int64Type};
 use arrow_array::{
     Array, ArrayRef, BinaryArray, Decimal128Array, Decimal256Array, FixedSizeListArray, Float64Array, Int32Array,
     Int64Array, LargeBinaryArray, LargeListArray, LargeStringArray, ListArray, MapArray, StructArray, UInt64Array,
@@ -80,6 +80,12 @@ pub fn converted(array: &ArrayRef, field: &Field, reserve: Reserve<'_>) -> Resul
             let (offsets, values) = list_parts(array).ok_or_else(mismatch)?;
             let values = converted(values, item, reserve)?;
             Arc::new(LargeListArray::try_new(Arc::clone(item), offsets, values, nulls).map_err(misfit)?)
+        }
+        (_, T::Decimal256(digits, scale)) => {
+            let more =
+                digits_and_scale(own).and_then(|(_, own)| u32::try_from(i16::from(*scale) - i16::from(own)).ok());
+            let values = wide_decimals(array, more.ok_or_else(mismatch)?, *digits);
+            Arc::new(values.ok_or_else(|| out_of_range(field, own))?.with_data_type(ty.clone()))
         }
         _ => {
             let (times, per) = ratio(own, ty).ok_or_else(mismatch)?;
@@ -188,7 +194,7 @@ fn ratio(own: &DataType, ty: &DataType) -> Option<(i128, i128)> {
             let (from, to) = (nanoseconds(own)?, nanoseconds(ty)?);
             Some(if from >= to { (from / to, 1) } else { (1, to / from) })
         }
-        (_, T::Int64 | T::UInt64 | T::Decimal128(..) | T::Decimal256(..)) => {
+        (_, T::Int64 | T::UInt64 | T::Decimal128(..)) => {
             let more = i16::from(digits_and_scale(ty)?.1) - i16::from(digits_and_scale(own)?.1);
             Some((*POWERS_OF_TEN.get(usize::try_from(more).ok()?)?, 1))
         }
@@ -223,6 +229,20 @@ fn stored_integers(array: &ArrayRef) -> Option<Vec<i128>> {
     Some(values)
 }
 
+/// Gives ints or decimals `more` decimal places. Returns `None` if a result has more than `digits` digits.
+fn wide_decimals(array: &ArrayRef, more: u32, digits: u8) -> Option<Decimal256Array> {
+    let values = match array.as_primitive_opt::<Decimal256Type>() {
+        Some(values) => values.clone(),
+        None => Decimal256Array::new(
+            stored_integers(array)?.into_iter().map(i256::from_i128).collect(),
+            array.nulls().cloned(),
+        ),
+    };
+    let factor = i256::from_i128(10).checked_pow(more)?;
+    let fits = |units: &i256| Decimal256Type::is_valid_decimal_precision(*units, digits);
+    values.try_unary(|units| units.checked_mul(factor).filter(fits).ok_or(())).ok()
+}
+
 /// Multiplies the array's raw integers by `times`, divides them by `per`, and returns them as an array of type `ty`.
 /// Returns `None` if any result does not fit in `ty`.
 fn rescaled(array: &ArrayRef, times: i128, per: i128, ty: &DataType) -> Option<ArrayRef> {
@@ -242,9 +262,6 @@ fn rescaled(array: &ArrayRef, times: i128, per: i128, ty: &DataType) -> Option<A
                 return None;
             }
             Decimal128Array::new(values.into(), nulls).to_data()
-        }
-        DataType::Decimal256(..) => {
-            Decimal256Array::new(values.into_iter().map(i256::from_i128).collect(), nulls).to_data()
         }
         _ => Int64Array::new(narrow::<i64>(values)?.into(), nulls).to_data(),
     };
