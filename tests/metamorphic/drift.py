@@ -1,0 +1,116 @@
+"""Tables whose files differ in their types, and whose keys differ only in digits that formulas do not read."""
+
+import io
+from decimal import Decimal
+from random import Random
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from .commands import Command
+from .running import Trial, require
+
+# The types that a file may have for each column. The last holds the values of all, and is that of the single file.
+TYPES = {
+    "n": [pa.int8(), pa.uint16(), pa.int32(), pa.int64()],
+    "g": [pa.dictionary(pa.int8(), pa.string()), pa.large_string(), pa.string()],
+    "m": [pa.int16(), pa.decimal128(5, 1), pa.decimal128(20, 2)],
+    "at": [pa.timestamp(unit, "UTC") for unit in ("s", "ms", "us", "ns")],
+    "wide": [pa.int64(), pa.decimal128(30, 1), pa.decimal256(45, 0), pa.decimal256(60, 2)],
+    "big": [pa.uint8(), pa.uint32(), pa.uint64()],
+}
+CLOSE_KEYS = ["at", "wide", "big"]
+TICKS_PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
+QUERIES = [
+    "--where=n>1",
+    '--where=g=="b"||m>=1000.1',
+    "--where=second(at)>0",
+    "--sort={key}:desc,g --limit=7 --select=id",
+    "--order-by={key} --set=before=lag(id)",
+    "--unique={key},g",
+    "--by=g,n --reduce=count(*),sum(m),max(at)",
+    "--by={key} --types=big=decimal --reduce=count(*)",
+    "--types=m=float,wide=float --where=m>1 --set=x=m+wide",
+]
+
+
+def random_value(rng: Random, ty: pa.DataType) -> object:
+    """Returns one of a few values, some of which differ only in the last digit of the type."""
+    step = rng.randrange(3)
+    if pa.types.is_timestamp(ty):
+        return rng.choice([-60, 1_700_000_040]) * TICKS_PER_SECOND[ty.unit] + step
+    if pa.types.is_decimal(ty):
+        return Decimal(f"{rng.choice([0, 10 ** (ty.precision - 1)]) + step}e-{ty.scale}")
+    if pa.types.is_integer(ty):
+        return rng.choice([2, 2 ** (ty.bit_width - pa.types.is_signed_integer(ty)) - 1]) - step
+    return "abc"[step]
+
+
+def random_parts(rng: Random) -> list[pa.Table]:
+    """Returns three tables. One has the widest types; each other has random types, and lacks a column."""
+    parts: list[pa.Table] = []
+    for is_widest in rng.sample([True, False, False], 3):
+        start, rows = sum(map(len, parts)), rng.randint(1, 40)
+        columns = {"id": pa.array(range(start, start + rows))}
+        for name in rng.sample(list(TYPES), len(TYPES) - (not is_widest)):
+            ty = TYPES[name][-1] if is_widest else rng.choice(TYPES[name])
+            columns[name] = pa.array([random_value(rng, ty) if rng.random() < 0.9 else None for _ in range(rows)], ty)
+        parts.append(pa.table(columns))
+    return parts
+
+
+def united(parts: list[pa.Table]) -> pa.Table:
+    widest = {"id": pa.int64()} | {name: types[-1] for name, types in TYPES.items()}
+    cast = [part.cast(pa.schema((name, widest[name]) for name in part.column_names)) for part in parts]
+    return pa.concat_tables(cast, promote_options="default")
+
+
+def files_of(rng: Random, parts: list[pa.Table]) -> dict[str, bytes]:
+    extension, files = rng.choice(["parquet", "parquet", "arrow"]), {}
+    for number, part in enumerate(parts):
+        out = io.BytesIO()
+        if extension == "parquet":
+            pq.write_table(part, out, row_group_size=rng.choice([5, 1000]), use_dictionary=rng.random() < 0.5)
+        else:
+            with pa.ipc.new_file(out, part.schema) as writer:
+                writer.write_table(part)
+        files[f"t/{number}.{extension}"] = out.getvalue()
+    return files
+
+
+def run(trial: Trial, files: dict[str, bytes], query: str) -> tuple[list[str], list[str]]:
+    """Returns the lines of a query's output, and its warnings."""
+    outcome = trial.execute(Command(["map", "t" if len(files) > 1 else min(files), "-O", "csv", *query.split()], files))
+    require(outcome.exit == 0, f"exit code {outcome.exit}: {outcome.stderr.strip()}")
+    return outcome.stdout.splitlines(), outcome.warnings
+
+
+def drifting_types(trial: Trial, seed: str) -> None:
+    """Files whose types, column order and columns differ give the output of one file with their common types."""
+    rng = Random(seed)
+    parts = random_parts(rng)
+    query = QUERIES[int(seed.rsplit("/", 1)[1]) % len(QUERIES)].format(key=rng.choice(CLOSE_KEYS))
+    expected, _ = run(trial, files_of(rng, [united(parts)]), query)
+    lines, _ = run(trial, files_of(rng, parts), query)
+    require(len(lines) == len(expected), f"{len(lines)} lines in place of {len(expected)}")
+    for wanted, line in zip(expected, lines, strict=True):
+        require(line == wanted, f"{line} in place of {wanted}")
+
+
+def close_keys(trial: Trial, seed: str) -> None:
+    """In one file and in several, --unique and --sort tell close keys apart, and --by does so or warns."""
+    rng, key = Random(seed), CLOSE_KEYS[int(seed.rsplit("/", 1)[1]) % len(CLOSE_KEYS)]
+    parts = random_parts(rng)
+    whole = united(parts)
+    values = (whole[key].cast(pa.int64()) if key == "at" else whole[key]).to_pylist()
+    ordered = sorted(set(values), key=lambda value: (value is None, value))
+    expected = [str(values.index(value)) for value in ordered]
+    for files in (files_of(rng, [whole]), files_of(rng, parts)):
+        lines, _ = run(trial, files, f"--unique={key} --sort={key} --select=id")
+        require(lines[1:] == expected, f"the ids are {lines[1:]} in place of {expected}")
+        lines, warnings = run(trial, files, f"--by={key} --types=big=decimal --reduce=count(*)")
+        warns = any("has nanoseconds" in text or "merges different keys" in text for text in warnings)
+        require(len(lines[1:]) == len(expected) or warns, "keys are merged without a warning")
+
+
+CHECKS = {drifting_types: 3 * len(QUERIES), close_keys: 2 * len(CLOSE_KEYS)}
