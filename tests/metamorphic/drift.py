@@ -30,7 +30,8 @@ QUERIES = [
     "--unique={key},g",
     "--by=g,n --reduce=count(*),sum(m),max(at)",
     "--by={key} --types=big=decimal --reduce=count(*)",
-    "--types=m=float,wide=float --where=m>1 --set=x=m+wide",
+    # A declared float is also the type in which files with different decimals are copied, so the query copies none.
+    "--types=m=float,wide=float --where=m>1 --set=x=m+wide --select=id,x",
 ]
 
 
