@@ -7,7 +7,6 @@
 mod abort;
 mod committed;
 pub(crate) mod layout;
-mod links;
 mod listing;
 mod manifest;
 mod partitions;
@@ -45,8 +44,7 @@ const WORKER_MANIFEST_BYTES_MAX: u64 = 16 << 20;
 pub(crate) const COMMIT_TRIES_MAX: u32 = 100;
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// The maximum number of attempts to read a manifest. On NFS, a read fails with a stale file handle if another machine
-/// replaces the manifest meanwhile.
+/// The maximum number of attempts of [`retry_stale`].
 const READ_TRIES_MAX: usize = 5;
 
 /// A snapshot of the manifest, against which a later compare-and-swap is checked. Holds the default manifest if none
@@ -68,6 +66,19 @@ pub(crate) fn back_off(failed: u32) {
         let longest = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(failed)).min(BACKOFF_MAX);
         std::thread::sleep(longest * u32::from(Uuid::new_v4().as_bytes()[0]) / 255);
     }
+}
+
+/// Returns whether a path does not exist or is forbidden, as opposed to a failure of the storage.
+fn is_unreachable(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidFilename, NotADirectory, NotFound, PermissionDenied};
+    matches!(error.kind(), NotFound | PermissionDenied | NotADirectory | InvalidFilename)
+}
+
+/// Repeats a read that fails with a stale file handle, as it does on NFS if another machine replaces a file meanwhile.
+fn retry_stale<T>(read: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let is_stale = |error: &io::Error| error.kind() == io::ErrorKind::StaleNetworkFileHandle;
+    let mut tries = std::iter::repeat_with(&read).take(READ_TRIES_MAX - 1);
+    tries.find(|result| !result.as_ref().is_err_and(is_stale)).unwrap_or_else(&read)
 }
 
 /// A local directory or object store prefix that holds a dataset. Its methods block.
@@ -251,26 +262,39 @@ impl DatasetDir {
             file?.take(WORKER_MANIFEST_BYTES_MAX + 1).read_to_end(&mut bytes)?;
             Ok(bytes)
         };
-        let is_stale = |error: &io::Error| error.kind() == io::ErrorKind::StaleNetworkFileHandle;
-        let mut tries = std::iter::repeat_with(read).take(READ_TRIES_MAX - 1);
-        match tries.find(|bytes| !bytes.as_ref().is_err_and(is_stale)).unwrap_or_else(read) {
+        match retry_stale(read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             bytes => bytes.map(Some),
         }
     }
 
-    /// Opens the file at `path`, relative to `root`. Returns `None` if the file cannot be read. Also returns `None` for
+    /// Opens the file at `path`, relative to `root`. Returns `None` if the file is missing or may not be read, and for
     /// a path that no run could have written, because paths come from the manifest, which is untrusted.
-    pub(crate) fn open_run_file(&self, path: &str) -> Option<Box<dyn Read>> {
+    pub(crate) fn open_run_file(&self, path: &str) -> io::Result<Option<Box<dyn Read>>> {
         if !is_run_path(path) {
-            return None;
+            return Ok(None);
         }
         if is_url(&self.root) {
-            return Some(Box::new(self.stores.download(&self.at(path)).ok()?));
+            return match self.stores.download(&self.at(path)) {
+                Ok(object) => Ok(Some(Box::new(object))),
+                Err(error @ ObjectError::Unavailable(_)) => Err(error.into()),
+                Err(_) => Ok(None),
+            };
         }
-        let path = self.local_path(path).ok()?;
-        let file = if self.is_confined() { self.dirs.open_output(&path).ok()? } else { File::open(&path).ok()? };
-        Some(Box::new(file))
+        let path = self.local_path(path)?;
+        match retry_stale(|| if self.is_confined() { Ok(self.dirs.open_output(&path)?) } else { File::open(&path) }) {
+            Err(error) if is_unreachable(&error) => Ok(None),
+            file => Ok(Some(Box::new(file?))),
+        }
+    }
+
+    /// Returns whether the local file at `path` certainly does not exist.
+    pub(crate) fn lacks_local_file(&self, path: &str) -> bool {
+        !is_url(&self.root)
+            && self.local_path(path).is_ok_and(|path| {
+                revalidate(&path);
+                path.try_exists().is_ok_and(|exists| !exists)
+            })
     }
 
     /// Takes the file lock that guards a local manifest. A client blocks until it gets the lock. A worker gets `None`

@@ -105,7 +105,12 @@ impl OutputFile {
             temporary.as_file().sync_all()?;
             temporary.persist(&path).map_err(|error| error.error)?;
             // Sync the directory to make the rename durable.
-            File::open(dir(&path))?.sync_all()
+            File::open(dir(&path)).and_then(|directory| directory.sync_all()).map_err(|error| {
+                io::Error::new(
+                    error.kind(),
+                    format!("{error}; the file is written, but may not survive a power failure"),
+                )
+            })
         };
         replace().map_err(|error| DatasetError::write(&path.to_string_lossy(), error))
     }

@@ -5,7 +5,7 @@
 //! while it holds the manifest's lock. In an object store, a commit writes a commit marker before it checks for the
 //! abort marker. An abort that finds a commit marker changes the manifest, so that the commit's conditional write
 //! fails. Nothing can stop a write without a condition, so each attempt at one has its own marker, and an abort waits
-//! until these are gone.
+//! until these are withdrawn.
 
 use super::layout::{MANIFEST, abort_marker, commit_marker, private_path, unconditional_markers};
 use super::publish::{FileFailures, Leftovers};
@@ -41,7 +41,7 @@ fn open_runs<'f>(files: &'f [StoredFile], leftovers: &Leftovers<'_>) -> BTreeMap
 
 fn may_commit_unconditionally<'f>(run: &str, files: impl IntoIterator<Item = &'f StoredFile>) -> bool {
     let prefix = unconditional_markers(run);
-    files.into_iter().any(|file| file.path.starts_with(&prefix))
+    files.into_iter().any(|file| file.path.starts_with(&prefix) && file.bytes == 0)
 }
 
 fn first_error(failures: FileFailures) -> Result<(), DatasetError> {

@@ -1,7 +1,7 @@
 //! Lists the files of a dataset's directory.
 
-use super::DatasetDir;
 use super::layout::{MANIFEST, PRIVATE_DIR, is_final_path, is_hidden};
+use super::{DatasetDir, is_unreachable, retry_stale};
 use crate::error::DatasetError;
 use quipu_node::files::revalidate;
 use quipu_node::objects::{ListScope, ObjectError, is_url};
@@ -22,7 +22,7 @@ pub(crate) enum Selection {
     Private,
     /// The files of runs under their final names.
     Published,
-    /// All files that a reader would find, and the manifests of datasets in subdirectories. Entries that cannot be read
+    /// All files that a reader would find, and the manifests of datasets in subdirectories. Entries that may not be read
     /// are left out.
     Visible,
 }
@@ -85,7 +85,7 @@ impl DatasetDir {
         let start = self.at(if selection == Selection::Private { PRIVATE_DIR } else { "" });
         let count_max = if selection == Selection::Visible { VISIBLE_FILES_MAX } else { usize::MAX };
         if !is_url(&start) {
-            return self.walk(selection, count_max).map_err(|error| DatasetError::read(&start, error));
+            return retry_stale(|| self.walk(selection, count_max)).map_err(|error| DatasetError::read(&start, error));
         }
         let (root, is_shallow) = (self.root.clone(), scope.is_shallow);
         // A shallow listing also calls the filter for subdirectories. Accept partition directories, because an earlier
@@ -151,13 +151,13 @@ impl DatasetDir {
             if entry.depth() == 0 || entry.file_type().is_dir() || !selection.takes(&path) {
                 return Ok(None);
             }
-            let metadata = entry.metadata()?;
+            let metadata = retry_stale(|| entry.path().symlink_metadata())?;
             Ok(Some(StoredFile { path, bytes: metadata.len(), modified: metadata.modified()?, object: None }))
         };
         // A file may vanish during the walk, because other processes rename and remove files concurrently.
-        let is_gone =
-            |error: &io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle);
-        let is_ignored = |error: &io::Error| selection == Selection::Visible || is_gone(error);
+        let is_ignored = |error: &io::Error| {
+            error.kind() == ErrorKind::NotFound || (selection == Selection::Visible && is_unreachable(error))
+        };
         let files = WalkDir::new(start).into_iter().filter_entry(|entry| selection.enters(entry)).map(describe);
         files
             .filter(|file| !file.as_ref().is_err_and(is_ignored))

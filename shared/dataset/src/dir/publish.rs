@@ -6,12 +6,14 @@
 use super::layout::{MANIFEST, abort_marker, commit_marker, is_final_path, is_run_path, staged_path, undeleted_marker};
 use super::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
+use nix::sys::statvfs::statvfs;
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::dataset::in_parallel;
 use quipu_node::files::{SharedDirs, SharedFileError};
 use quipu_node::objects::{ListScope, ObjectError, is_url};
 use quipu_spec::dataset::{DatasetFile, directory_of, run_of};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::{fs, io};
@@ -79,6 +81,11 @@ impl DatasetDir {
     ) -> Result<(FileFailures, Manifest), DatasetError> {
         // Read the manifest even right after writing it. If that write went to other storage, nothing may be published.
         let manifest = self.manifest()?.manifest;
+        // Its writer may have failed or died before the manifest was durable.
+        if !is_url(&self.root) && manifest.has_dataset() {
+            let synced = self.on_disk(MANIFEST, |dirs, path| dirs.sync_directory_of(path));
+            synced.map_err(|error| DatasetError::write(&self.at(MANIFEST), error))?;
+        }
         let leftovers = Leftovers::new(&manifest, fenced);
         // Remove leftover staged files first, so that a slow process cannot publish the files of a replaced run after
         // the published files have been listed below.
@@ -86,9 +93,6 @@ impl DatasetDir {
         // The commit markers of ended runs have no effect, so they share the last batch of deletions.
         let is_marker = |path: &&str| run_of(path).is_some_and(|run| *path == commit_marker(run));
         let (markers, others): (Vec<_>, Vec<_>) = leftovers.among(&private).into_iter().partition(is_marker);
-        if !is_url(&self.root) {
-            others.iter().try_for_each(|path| self.remove_marked_link(path, &manifest))?;
-        }
         let mut failures = self.remove_all(&others);
         let published = self.list_data(Selection::Published, &manifest.partition_by)?;
         // Remove replaced files before publishing new files, so that a reader that ignores the manifest never sees both
@@ -141,6 +145,24 @@ impl DatasetDir {
             let prepared = self.on_disk(path, |dirs, path| dirs.prepare_directory_of(path));
             prepared.map_err(|error| DatasetError::write(&self.at(directory), error))?;
         }
+        self.check_space(files)
+    }
+
+    /// Fails if a file system other than that of `_quipu/` lacks the space for the `files` that will be copied to it.
+    fn check_space(&self, files: &[&DatasetFile]) -> Result<(), DatasetError> {
+        let directory = |path: &str| self.local_path(directory_of(path)).ok();
+        let device = |path: &str| Some(directory(path)?.metadata().ok()?.dev());
+        let (staging, mut needed) = (device(MANIFEST), HashMap::<_, u128>::new());
+        for DatasetFile { path, bytes, .. } in files {
+            let Some(device) = device(path).filter(|own| Some(*own) != staging) else { continue };
+            let Some(disk) = directory(path).and_then(|directory| statvfs(&directory).ok()) else { continue };
+            let blocks = needed.entry(device).or_default();
+            *blocks += u128::from(*bytes).div_ceil(disk.fragment_size().max(1).into());
+            // Some file systems report no size.
+            if disk.blocks() > 0 && *blocks > disk.blocks_available().into() {
+                return Err(DatasetError::write(&self.at(directory_of(path)), io::ErrorKind::StorageFull.into()));
+            }
+        }
         Ok(())
     }
 
@@ -148,7 +170,7 @@ impl DatasetDir {
     /// would read old and new rows together.
     pub(crate) fn check_removal(&self, old: &Manifest, new: &Manifest, run: &str) -> Result<(), DatasetError> {
         let kept: HashSet<&str> = new.paths().collect();
-        let mut replaced =
+        let replaced =
             Vec::from_iter(old.files().filter(|file| !kept.contains(&*file.path) && is_run_path(&file.path)));
         if is_url(&self.root) {
             // Stores check the permission to delete even for a key that does not exist.
@@ -160,16 +182,11 @@ impl DatasetDir {
             let absent = format!("{}quipu-{run}-probe", directory_of(&file.path));
             return self.stores.delete(&self.at(&absent)).map_err(denied);
         }
-        for (directory, path) in one_per_directory(&replaced) {
-            if self.mark_unused_link(path, new, run)? {
-                replaced.retain(|file| directory_of(&file.path) != directory);
-            }
-        }
         self.check_mounts(&replaced)?;
         replaced.iter().try_for_each(|file| self.check_removable(&file.path))
     }
 
-    pub(super) fn check_removable(&self, path: &str) -> Result<(), DatasetError> {
+    fn check_removable(&self, path: &str) -> Result<(), DatasetError> {
         // A concurrent overwrite may have removed the file, which NFS can report as a stale handle.
         if let Err(error) = self.on_disk(path, |dirs, path| dirs.check_removable(path))
             && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle)

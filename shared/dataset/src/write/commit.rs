@@ -13,6 +13,7 @@ use quipu_calc::table::dataset::may_append;
 use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{CommitMode, DatasetFile, directory_of, run_of};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::io;
 
 /// The maximum number of manifest writes without a response from the object store, after which the commit gives up.
 const UNANSWERED_WRITES_MAX: usize = 3;
@@ -337,7 +338,7 @@ impl DatasetWriter {
                 return Err(self.in_doubt(error));
             }
             let mut new = self.manifest_after(&seen.manifest)?;
-            self.unite_text(&mut new)?;
+            self.unless_read_failed(self.unite_text(&mut new)).map_err(|error| self.in_doubt(error))?;
             if tries == 0 {
                 self.prepare(&inventory, &seen.manifest, nearby)?;
             }
@@ -364,13 +365,14 @@ impl DatasetWriter {
         Err(DatasetError::Contended { root: self.dir.root.clone() })
     }
 
-    /// Extends a store's error to say that the manifest may have been written anyway, if that is so.
+    /// Extends an error of the storage to say that the manifest may have been written anyway, if that is so.
     fn in_doubt(&self, error: DatasetError) -> DatasetError {
+        let note = format!("the rows may be committed: repeat the run only if the manifest lacks {}", self.run.id);
         match error {
-            DatasetError::Object { url, error } if self.may_count => {
-                let note =
-                    format!("the rows may be committed: repeat the run only if the manifest lacks {}", self.run.id);
-                DatasetError::Object { url, error: error.with_note(&note) }
+            _ if !self.may_count => error,
+            DatasetError::Object { url, error } => DatasetError::Object { url, error: error.with_note(&note) },
+            DatasetError::Read { path, error } => {
+                DatasetError::Read { path, error: io::Error::new(error.kind(), format!("{error}; {note}")) }
             }
             error => error,
         }

@@ -1,7 +1,7 @@
 //! Direct writes: workers write a job's files, and one worker commits or aborts them.
 
 use super::{DatasetWriter, OutputTarget, RunOrigin, UntypedColumns, WriteOptions, empty_results};
-use crate::dir::layout::{is_final_path, unconditional_markers};
+use crate::dir::layout::{is_final_path, staged_path, unconditional_markers};
 use crate::dir::{DatasetDir, Manifest};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
@@ -9,7 +9,7 @@ use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::{Codec, ColumnarFile, Source};
 use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectError, is_url};
-use quipu_spec::dataset::{CommitMode, DatasetCommit, DatasetSink, ShardFiles, run_of};
+use quipu_spec::dataset::{CommitMode, DatasetCommit, DatasetSink, ShardFiles, directory_of, run_of};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
 use std::io::{BufReader, Read};
@@ -66,12 +66,17 @@ impl DatasetWriter {
     /// other storage than the client's.
     pub(super) fn confirm_direct(&self, file_list: &[u8]) -> Result<(), DatasetError> {
         let shards = serde_json::Deserializer::from_slice(file_list).into_iter::<ShardFiles>().map_while(Result::ok);
-        let Some(file) = shards.flat_map(|shard| shard.files).next() else { return Ok(()) };
+        let mut files = Vec::from_iter(shards.flat_map(|shard| shard.files));
+        files.dedup_by(|one, other| directory_of(&one.path) == directory_of(&other.path));
+        // A partition may be on a mount that the worker lacks. Look in the order in which a file moves: staged,
+        // published, and then replaced in the manifest.
+        let lacks = |path: &str| self.dir.lacks_local_file(&staged_path(path)) && self.dir.lacks_local_file(path);
+        let missing = files.iter().find(|file| lacks(&file.path));
         // The job has succeeded, so a failure to read the manifest must not make its user repeat it.
-        let is_absent = |run| self.dir.manifest().is_ok_and(|seen| !seen.manifest.has_committed(run));
-        if !run_of(&file.path).is_some_and(is_absent) {
-            return Ok(());
-        }
+        let Ok(manifest) = self.dir.manifest().map(|seen| seen.manifest) else { return Ok(()) };
+        let unknown = files.first().filter(|file| run_of(&file.path).is_some_and(|run| !manifest.has_committed(run)));
+        let missing = missing.filter(|file| manifest.paths().any(|path| path == file.path));
+        let Some(file) = unknown.or(missing) else { return Ok(()) };
         Err(DatasetError::InvalidData {
             message: format!("a worker committed {}, which is not there", self.dir.at(&file.path)),
             hint: Some(
@@ -211,8 +216,9 @@ impl WorkerRun {
         let marker = format!("{}{}", unconditional_markers(&self.0.run.id), Uuid::new_v4());
         let committed = self.0.dir.mark(&marker).and_then(|()| self.0.commit());
         if !self.0.may_count {
-            // If the marker stays, an abort reports the outcome as unknown.
-            let _ = self.0.dir.remove(&marker);
+            // Content withdraws the marker, and needs no permission to delete. If this fails, an abort reports the
+            // outcome as unknown.
+            let _ = self.0.dir.put(&marker, b"withdrawn", &self.0.run.id);
         }
         committed
     }

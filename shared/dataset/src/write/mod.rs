@@ -39,6 +39,7 @@ use quipu_node::objects::{FailedUpload, ObjectStores, ObjectUrl, UploadQueue, is
 use quipu_spec::dataset::{CommitMode, DatasetFile, DatasetRead, FILE_ROWS};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat};
+use run_files::ReadFailure;
 use split::{Splitter, column_types, file_name, read_header, types_of};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -260,6 +261,7 @@ pub struct DatasetWriter {
     /// The names of the input columns without a value in the sampled rows.
     empty_columns: Vec<String>,
     warnings: RunWarnings,
+    read_failure: ReadFailure,
     /// The lock that shows other processes that the run is alive.
     owner: Option<File>,
     /// Whether the commit may have succeeded. If so, a manifest may list the run's files, and they must not be removed
@@ -311,6 +313,7 @@ impl DatasetWriter {
             origin,
             empty_columns: empty_columns.names,
             warnings: RunWarnings::default(),
+            read_failure: ReadFailure::default(),
             owner: None,
             may_count: false,
             is_on_worker: false,

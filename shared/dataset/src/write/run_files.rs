@@ -3,13 +3,15 @@
 use super::DatasetWriter;
 use crate::dir::DatasetRun;
 use crate::dir::layout::staged_path;
+use crate::error::DatasetError;
+use parking_lot::Mutex;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::{InferOptions, InferRules, Inferred, RECORD_BYTES_MAX, infer_with, standard_json};
 use quipu_spec::dataset::DatasetFile;
 use quipu_spec::job::TableFormat;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::sync::Arc;
 
 /// The number of bytes of a file from which an unrecorded notation is inferred.
@@ -20,11 +22,47 @@ pub(super) fn infer_written(head: &[u8], is_whole: bool, options: InferOptions) 
     infer_with(head, is_whole, options, Arc::new(InferRules { has_header: true, ..InferRules::default() })).ok()
 }
 
+/// The first failure of the storage during a check. The checks pass over missing and malformed files, but must not
+/// pass over a file that a later reader can read.
+#[derive(Default)]
+pub(super) struct ReadFailure(Mutex<Option<DatasetError>>);
+
+impl ReadFailure {
+    fn record(&self, path: &str, error: io::Error) -> io::Error {
+        let kind = error.kind();
+        if kind != io::ErrorKind::Interrupted {
+            self.0.lock().get_or_insert(DatasetError::read(path, error));
+        }
+        kind.into()
+    }
+}
+
+struct WatchedFile<'w> {
+    source: Box<dyn Read>,
+    path: String,
+    failure: &'w ReadFailure,
+}
+
+impl Read for WatchedFile<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.source.read(buffer).map_err(|error| self.failure.record(&self.path, error))
+    }
+}
+
 impl DatasetWriter {
-    /// Opens a run's file, staged or published.
-    pub(super) fn open_file(&self, file: &DatasetFile) -> Option<Box<dyn Read>> {
+    /// Opens a run's file, staged or published. [`Self::unless_read_failed`] reports its errors.
+    pub(super) fn open_file(&self, file: &DatasetFile) -> Option<impl Read> {
         // The file may be published between the first two attempts.
-        [&file.path, &staged_path(&file.path), &file.path].into_iter().find_map(|path| self.dir.open_run_file(path))
+        [&file.path, &staged_path(&file.path), &file.path].into_iter().find_map(|relative| {
+            let (path, failure) = (self.dir.at(relative), &self.read_failure);
+            let source = self.dir.open_run_file(relative).map_err(|error| failure.record(&path, error)).ok()??;
+            Some(WatchedFile { source, path, failure })
+        })
+    }
+
+    /// Returns the outcome of a check, unless the storage failed while the check read a file.
+    pub(super) fn unless_read_failed(&self, checked: Result<(), DatasetError>) -> Result<(), DatasetError> {
+        self.read_failure.0.lock().take().map_or(checked, Err)
     }
 
     /// Returns the start of the run's largest file, and whether that is the whole file.

@@ -210,21 +210,6 @@ fn worker_keeps_a_restored_file_but_completes_an_interrupted_deletion() {
 }
 
 #[test]
-fn marked_link_is_removed_only_if_it_is_an_unused_partition_and_its_run_is_committed() {
-    let scene = Scene::new();
-    scene.commit(1, "create", &["a"]);
-    scene.run(2, "append").abort().unwrap();
-    scene.commit(3, "append", &["a"]);
-    fs::rename(scene.at("k=a"), scene.at("_cold")).unwrap();
-    for (run, link, stays) in [(1, "k=a", true), (1, "k=b", false), (1, "other", true), (2, "k=c", true)] {
-        std::os::unix::fs::symlink("_cold", scene.at(link)).unwrap();
-        scene.dir().mark(&format!("_quipu/quipu-{}-unlink-{link}", id(run))).unwrap();
-        scene.dir().reconcile(&[]).unwrap();
-        assert_eq!(scene.at(link).exists(), stays, "{link}");
-    }
-}
-
-#[test]
 fn overwritten_run_cannot_publish_its_files_later() {
     let scene = Scene::interrupted();
     scene.commit(3, "overwrite", &["d"]);

@@ -179,4 +179,5 @@ if __name__ == "__main__":
     with tempfile.NamedTemporaryFile() as keys, tempfile.NamedTemporaryFile() as requests:
         environment |= {f"AWS_{name}": value for name, value in settings.items()}
         environment |= {"KEYS": keys.name, "REQUESTS": requests.name}
-        sys.exit(shell(COMMAND))
+        # Nodes that the command starts in the background end with it.
+        sys.exit(shell("trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT\n" + COMMAND))
