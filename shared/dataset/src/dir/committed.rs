@@ -61,6 +61,10 @@ pub(crate) struct WrittenTypes {
 }
 
 impl WrittenTypes {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_run.is_empty()
+    }
+
     /// Returns the type of `column` in the file at `path`, if the run that wrote the file recorded the type.
     pub(crate) fn get(&self, path: &str, column: &str) -> Option<ColumnType> {
         ColumnType::named(self.by_run.get(run_of(path)?)?.0.columns.get(column)?)
@@ -123,6 +127,8 @@ pub(crate) struct CommittedFiles {
     by_dir: HashMap<String, Option<KnownDataset>>,
     /// The roots of the datasets whose manifests list a file that was passed to [`Self::has`].
     used: HashSet<String>,
+    /// The roots of the datasets in whose partitions a pattern has looked, even if it found no file.
+    pub(crate) searched: HashSet<String>,
 }
 
 impl CommittedFiles {
@@ -133,7 +139,7 @@ impl CommittedFiles {
 
     /// Creates a lookup that ignores datasets outside `storage`.
     pub(crate) fn within(storage: &SharedStorage) -> Self {
-        Self { storage: storage.clone(), by_dir: HashMap::new(), used: HashSet::new() }
+        Self { storage: storage.clone(), by_dir: HashMap::new(), used: HashSet::new(), searched: HashSet::new() }
     }
 
     /// Returns the relative paths in the manifest of the absolute directory `root`, or `None` if it holds no dataset.
@@ -187,29 +193,30 @@ impl CommittedFiles {
         Ok(false)
     }
 
-    fn used(&self) -> impl Iterator<Item = (&String, &KnownDataset)> {
-        self.used.iter().filter_map(|root| Some((root, self.by_dir.get(root)?.as_ref()?)))
+    fn used(&self) -> impl Iterator<Item = &KnownDataset> {
+        self.used.iter().filter_map(|root| self.by_dir.get(root)?.as_ref())
     }
 
-    /// Returns the versions of the datasets in which [`Self::has`] has found files.
+    /// Returns the versions of the datasets that were searched, or in which [`Self::has`] has found files.
     pub(crate) fn versions(&self) -> Vec<DatasetVersion> {
-        let version = |(root, known): (&String, &KnownDataset)| {
+        let version = |root: &String| {
+            let known = self.by_dir.get(root)?.as_ref()?;
             let last_run = known.manifest.runs.last()?.id.clone();
             Some(DatasetVersion { root: root.clone(), last_run, read_at: known.read_at })
         };
-        self.used().filter_map(version).collect()
+        self.used.union(&self.searched).filter_map(version).collect()
     }
 
     /// Returns the column types of the datasets in which [`Self::has`] has found files.
     pub(crate) fn types(&self) -> WrittenTypes {
         let mut by_run = BTreeMap::new();
-        for (_, KnownDataset { manifest, .. }) in self.used() {
+        for KnownDataset { manifest, .. } in self.used() {
             for run in &manifest.runs {
                 let spellings = if run.has_rows() { run.spellings.clone() } else { BTreeMap::new() };
                 let recorded = DatasetRun { columns: run.columns.clone(), spellings, ..DatasetRun::default() };
                 by_run.insert(run.id.clone(), (recorded, manifest.delimiter));
             }
         }
-        WrittenTypes { by_run, spellings: self.used().map(|(_, known)| known.manifest.spellings()).collect() }
+        WrittenTypes { by_run, spellings: self.used().map(|known| known.manifest.spellings()).collect() }
     }
 }

@@ -274,8 +274,10 @@ impl DatasetDir {
         let published = self.list_within(Selection::Published, &ListScope { stem, is_shallow: false })?;
         let sizes: HashMap<&str, u64> = published.iter().map(|file| (file.path.as_str(), file.bytes)).collect();
         let is_short = |index: &usize| sizes.get(files[*index].path.as_str()) != Some(&files[*index].bytes);
-        let is_due = |index: &usize| !matches!(copies[*index], Err(ObjectError::NotFound)) && is_short(index);
-        let short = Vec::from_iter((0..files.len()).filter(is_due));
+        // A complete copy counts, even if its response was lost.
+        (0..files.len()).filter(|index| !is_short(index)).for_each(|index| copies[index] = Ok(()));
+        let has_source = |index: &usize| !matches!(copies[*index], Err(ObjectError::NotFound));
+        let short = Vec::from_iter((0..files.len()).filter(is_short).filter(has_source));
         // A store may refuse copies and accept uploads. Stop after a failure, which a user without write access gets
         // for every file.
         let failure = OnceLock::<ObjectError>::new();

@@ -71,7 +71,7 @@ impl PartReader<'_> {
             (vec![ready], inferred)
         } else {
             let (parts, united) =
-                self.united(paths, &files, &columns, written, !is_one_dataset && !versions.is_empty())?;
+                self.united(paths, &files, &columns, written, !is_one_dataset && !written.is_empty())?;
             if columns.len() > usize::from(self.options.file_column.is_some()) {
                 advisories.extend(parts.iter().find_map(|(ready, own)| shadowed_column(&ready.part.name, own)));
             }

@@ -134,6 +134,13 @@ impl FilePattern {
             && self.glob.as_ref().is_none_or(|glob| around.any(|path| glob.is_match(path)))
     }
 
+    /// Returns the pattern with a wildcard for each partition that it names, if it names any.
+    pub(super) fn with_any_partition(&self) -> Option<Self> {
+        let glob = self.glob.as_ref().map(|glob| glob.glob().glob()).filter(|glob| glob.contains('='))?;
+        let segments = Vec::from_iter(glob.split('/').map(|name| if name.contains('=') { "*" } else { name }));
+        Self::parse(&segments.join("/")).ok()
+    }
+
     /// Returns whether the entry `below`, at `depth`, matches the pattern or may be a directory that contains a match.
     fn leads_on(&self, below: &str, depth: usize) -> bool {
         let glob = self.glob.as_ref().map_or("**", |glob| glob.glob().glob());

@@ -76,19 +76,35 @@ impl<'s> DatasetSnapshot<'s> {
         }
         let found: HashSet<&str> = kept.iter().filter_map(|file| file.name.strip_prefix(&pattern.dir)).collect();
         let mut located = Vec::new();
+        let widened = pattern.with_any_partition();
         for root in roots {
+            let below = root.strip_prefix(&base).filter(|below| listing.datasets.contains(*below));
             let listed = match self.manifests.paths_in(&root) {
-                // Ignore an inaccessible manifest here. If the listing had found a dataset file in this directory, the
-                // manifest would already have been read and cached.
-                Err(error) if is_inaccessible(&error) => None,
+                // The listing has no file of this dataset, or its manifest would be cached. So it is unrelated to the
+                // pattern, or an overwrite has not published its files yet.
+                Err(error) if is_inaccessible(&error) => {
+                    match below {
+                        Some(below) if pattern.is_dir() && pattern.takes(below) => return Err(error),
+                        Some(_) if !pattern.is_dir() => {
+                            self.advisories.push(format!("{error}; this dataset is skipped"))
+                        }
+                        _ => {}
+                    }
+                    None
+                }
                 listed => listed?,
             };
+            // A job that finds a partition empty depends on that, as it does on the rows that it reads.
+            let is_searched = widened.as_ref().zip(below).is_some_and(|(widened, below)| {
+                listed.into_iter().flatten().any(|path| widened.takes(&format!("{below}{path}")))
+            });
             let missing = listed.into_iter().flatten().filter_map(|path| {
                 let whole = format!("{root}{path}");
                 let below = whole.strip_prefix(&base).filter(|below| !found.contains(below) && pattern.takes(below))?;
                 is_final_path(path).then(|| (path.clone(), format!("{}{below}", pattern.dir)))
             });
             let missing = Vec::from_iter(missing);
+            self.manifests.searched.extend(is_searched.then(|| root.clone()));
             let Some(files) = self.locate(&root, missing, pattern.is_dir() && root == base)? else {
                 return Ok(None);
             };

@@ -143,7 +143,7 @@ class Store(BaseHTTPRequestHandler):
                 f'<Contents><Key>{name}</Key><Size>{len(body)}</Size><ETag>"{sha256(body).hexdigest()}"</ETag>'
                 "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
                 for name, body in sorted(objects.items())
-                if name.startswith(query["prefix"][0])
+                if name.startswith(query.get("prefix", [""])[0])
             )
             self.answer(200, f"<ListBucketResult>{entries}</ListBucketResult>".encode())
         elif key not in objects:
