@@ -132,6 +132,14 @@ pub fn review_submitted(session: &Session, spec: &mut JobSpec) -> Result<(), Fai
 
 fn warn_of_formulas(session: &Session, spec: &JobSpec) -> Result<(), Failure> {
     warn_of_columns(session, spec, spec.format.is_columnar())?;
+    // In `map 2023 2024 --reduce 'sum(x)'`, the name of a missing directory is a valid formula.
+    if let JobKind::Map { formula, .. } = &spec.kind
+        && !spec.aggregates.is_empty()
+        && formula.bytes().take_while(u8::is_ascii_digit).count() >= "YYYY".len()
+        && formula.bytes().all(|byte| byte.is_ascii_digit() || b"-/".contains(&byte))
+    {
+        session.ui.advise(&format!("{formula} is taken for the formula; if it is an input, check that it exists"));
+    }
     let warnings = formula_warnings(spec, &session.formula_limits, session.ui.is_strict());
     warnings.iter().for_each(|warning| session.ui.warn(warning));
     Ok(())

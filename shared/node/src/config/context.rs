@@ -46,8 +46,17 @@ impl Contexts {
 
     /// Returns the name of the current context.
     pub fn in_use(&self) -> Option<String> {
-        let name = fs::read_to_string(self.chosen()).ok()?;
-        Some(name.trim().to_owned()).filter(|name| Self::is_name(name))
+        self.read_in_use().ok()?
+    }
+
+    /// Like [`Self::in_use`], but reports a failure of the storage, which must not send a job to another cluster.
+    pub(super) fn read_in_use(&self) -> Result<Option<String>, ConfigError> {
+        use io::ErrorKind::{InvalidData, NotADirectory, NotFound, PermissionDenied};
+        match fs::read_to_string(self.chosen()) {
+            Ok(name) => Ok(Some(name.trim().to_owned()).filter(|name| Self::is_name(name))),
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied | InvalidData) => Ok(None),
+            Err(source) => Err(ConfigError::Read { path: self.chosen(), source }),
+        }
     }
 
     /// Returns the sorted names of all contexts. Omits [`LOCAL`] if its cluster has stopped.

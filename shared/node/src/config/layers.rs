@@ -290,13 +290,15 @@ fn chosen_context(
     }
     let Some(contexts) = Contexts::from_sources(config_sources) else { return Ok(None) };
     let from_variable = || config_sources.variable(CONTEXT_VARIABLE).map(|name| (name.to_owned(), CONTEXT_VARIABLE));
-    let in_use = || contexts.in_use().map(|name| (name, "quipu context use"));
     let is_local = || !has_cluster && overrides.contexts == ContextUse::OrLocal && contexts.is_there(context::LOCAL);
     let local = || is_local().then(|| (context::LOCAL.to_owned(), "quipu up"));
     let chosen = match &overrides.context {
         Some(name) => Some((name.clone(), "--context")),
         None if is_given => None,
-        None => from_variable().or_else(in_use).or_else(local),
+        None => match from_variable() {
+            None => contexts.read_in_use()?.map(|name| (name, "quipu context use")).or_else(local),
+            named => named,
+        },
     };
     let Some((name, origin)) = chosen else { return Ok(None) };
     if !Contexts::is_name(&name) || !contexts.is_there(&name) {
