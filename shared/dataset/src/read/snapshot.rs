@@ -86,7 +86,7 @@ impl<'s> DatasetSnapshot<'s> {
                     match below {
                         Some(below) if pattern.is_dir() && pattern.takes(below) => return Err(error),
                         Some(_) if !pattern.is_dir() => {
-                            self.advisories.push(format!("{error}; this dataset is skipped"))
+                            self.advisories.push(format!("{error}; this dataset is skipped"));
                         }
                         _ => {}
                     }

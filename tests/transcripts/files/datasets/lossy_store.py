@@ -76,7 +76,10 @@ class Store(BaseHTTPRequestHandler):
 
     def answer(self, status: int, body: bytes = b"", content_range: str | None = None) -> None:
         with listing:
-            Path(environment["KEYS"]).write_text("".join(f"{key}\n" for key in sorted(objects)))
+            # Replace the file atomically, because the command may read it while a node still sends requests.
+            new_keys = Path(environment["KEYS"] + ".new")
+            new_keys.write_text("".join(f"{key}\n" for key in sorted(objects)))
+            new_keys.replace(environment["KEYS"])
             with Path(environment["REQUESTS"]).open("a") as requests:
                 print(status, self.command, self.path, self.body_check(), file=requests)
         self.send_response(status)
