@@ -63,6 +63,7 @@ def test_rows_of_any_type_are_taken(name, copies, job, is_pandas):
         taken = pa.table(quipu.Table(result))["v"]
     taken.validate(full=True)
     values = dict(zip(keys, column.to_pylist(), strict=True))
+    assert len(taken) == {"i > 1": len(column) - 2, "i < 0": 0, None: len(column)}[job.get("where")]
     assert taken.type == column.type
     assert taken.to_pylist() == [values[key] for key in np.asarray(result["i"])]
 
