@@ -4,21 +4,18 @@
 //! or as a directory with a manifest, and [`OutputFile`] with an [`encode::Encoder`] writes them as one local file.
 //!
 //! All functions in this crate block, and the caller needs no async runtime. Parsing and rendering rows belong in
-//! `quipu-table`; argument parsing, printing and uploads to a cluster belong in the callers.
+//! `quipu-table`, and sorting and converting them in `quipu-rows`. Argument parsing, printing and uploads to a cluster
+//! belong in the callers.
 
 #![warn(missing_docs, unnameable_types)]
 
 mod cancel;
 mod dir;
-pub mod encode;
-mod encode_error;
 mod error;
 mod output_file;
 mod read;
-mod sort;
 mod storage;
 mod temporary;
-pub mod windows;
 mod write;
 
 pub use cancel::Cancel;
@@ -28,6 +25,7 @@ pub use error::DatasetError;
 pub use output_file::OutputFile;
 pub use quipu_calc::table::columnar::Codec;
 pub use quipu_node::config::{Config, LimitsConfig};
+pub use quipu_rows::{encode, windows};
 pub use read::{
     ColumnStatistics, Dialect, LocalTable, OpenDataset, Quote, ReadOptions, TableUse, TextEncoding, UnfinishedCopy,
     format_of_extension, listings, names_files, open, open_within, words_of,

@@ -5,7 +5,6 @@
 mod commit;
 mod direct;
 mod empty;
-pub(crate) mod encode;
 mod enums;
 mod late;
 mod notation;

@@ -4,7 +4,6 @@
 
 use super::partitions::{PartitionRows, scatter};
 use super::text_file::TextFile;
-use crate::sort::{OrderedTasks, map_in_order};
 use arrow_schema::{DataType, SchemaRef};
 use bytes::{Buf, Bytes};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
@@ -13,6 +12,7 @@ use quipu_calc::render::ParquetJoiner;
 use quipu_calc::render::record::csv_line;
 use quipu_calc::table::columnar::{Codec, default_type};
 use quipu_calc::table::standard_json;
+use quipu_rows::tasks::{OrderedTasks, map_in_order};
 use quipu_spec::dataset::NO_VALUE;
 use quipu_spec::job::RowFormat;
 use serde_json::value::RawValue;
@@ -287,7 +287,7 @@ impl Splitter {
         let next = |held: &mut HeldRows<PartitionRows>| {
             let ahead = READ_AHEAD_BYTES_MAX.checked_div(group_bytes_max).unwrap_or(0);
             let mut oldest = None;
-            while oldest.is_none() && has_input && tasks.len() <= ahead {
+            while oldest.is_none() && has_input && tasks.pending() <= ahead {
                 let group = groups().transpose();
                 has_input = matches!(group, Some(Ok(_)));
                 let Some(group) = group else { break };

@@ -1,7 +1,7 @@
 //! Decodes results in Parquet or Arrow into record batches, and renders those in another row format.
 
 use super::Encoder;
-use crate::encode_error::unconvertible;
+use super::error::unconvertible;
 use arrow_array::RecordBatch;
 use arrow_ipc::reader::StreamDecoder;
 use arrow_ipc::writer::{FileWriter, StreamWriter};

@@ -10,6 +10,8 @@ mod batches;
 mod chain;
 mod convert;
 mod delimited;
+mod encoder;
+mod error;
 mod fields;
 mod outcomes;
 mod reductions;
@@ -24,16 +26,16 @@ mod types;
 mod window;
 mod xlsx;
 
-pub use crate::encode_error::EncodeError;
 pub use crate::sort::{ClientSpace, SortSpace, TemporarySpace};
-pub use crate::write::encode::{
-    ByLine, Encoder, LineEncoder, Verbatim, arrow, compressed_arrow, compressed_text, json_array, parquet,
-};
 pub use batches::decode_arrow;
 pub(crate) use batches::decode_messages;
 pub use chain::chain;
 pub use convert::convert;
 pub use delimited::delimited;
+pub use encoder::{
+    ByLine, Encoder, LineEncoder, Verbatim, arrow, compressed_arrow, compressed_text, json_array, parquet,
+};
+pub use error::EncodeError;
 pub use outcomes::{EvalItem, FailedFormula, OutcomeEncoder, OutcomeFormat};
 pub use quipu_calc::render::delimited::{FormulaCells, csv_delimiter};
 pub use reductions::{ReductionFormat, reductions, reductions_as_xlsx};

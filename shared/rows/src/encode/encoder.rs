@@ -1,6 +1,6 @@
 //! Streaming encoders that turn the results of a job into one file: joined Parquet or Arrow, a JSON array, compressed text.
 
-use crate::encode_error::EncodeError;
+use super::error::EncodeError;
 use bytes::Bytes;
 use quipu_calc::render::{IpcJoiner, ParquetJoiner};
 use quipu_calc::table::columnar::Codec;

@@ -6,27 +6,27 @@ use std::sync::mpsc::sync_channel;
 use std::thread::{Builder, JoinHandle};
 
 /// A task that takes milliseconds, so that starting a thread for it costs little.
-pub(crate) type SortTask<T> = Box<dyn FnOnce() -> io::Result<T> + Send>;
+pub type OrderedTask<T> = Box<dyn FnOnce() -> io::Result<T> + Send>;
 
 /// A bounded queue of running tasks. If it is dropped, its tasks finish unobserved.
-pub(crate) struct OrderedTasks<T> {
+pub struct OrderedTasks<T> {
     threads: usize,
     running: VecDeque<JoinHandle<io::Result<T>>>,
 }
 
 impl<T: Send + 'static> OrderedTasks<T> {
     /// Creates a queue for `threads` cores. With one core, tasks run on the calling thread.
-    pub(crate) fn new(threads: usize) -> Self {
+    pub fn new(threads: usize) -> Self {
         Self { threads, running: VecDeque::new() }
     }
 
     /// Returns the number of tasks whose results have not been returned.
-    pub(crate) fn len(&self) -> usize {
+    pub fn pending(&self) -> usize {
         self.running.len()
     }
 
     /// Starts a task. If there are then more tasks than cores, waits for the oldest and returns its result.
-    pub(crate) fn push(&mut self, task: SortTask<T>) -> io::Result<Option<T>> {
+    pub fn push(&mut self, task: OrderedTask<T>) -> io::Result<Option<T>> {
         if self.threads == 1 {
             return task().map(Some);
         }
@@ -35,7 +35,7 @@ impl<T: Send + 'static> OrderedTasks<T> {
     }
 
     /// Waits for the oldest task, and returns its result.
-    pub(crate) fn pop(&mut self) -> io::Result<Option<T>> {
+    pub fn pop(&mut self) -> io::Result<Option<T>> {
         let join = |task: JoinHandle<_>| task.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         self.running.pop_front().map(join).transpose()
     }
@@ -43,7 +43,7 @@ impl<T: Send + 'static> OrderedTasks<T> {
 
 /// Maps `items` on up to `threads` threads, and passes the results to `sink` in order, on the calling thread. Unlike
 /// [`OrderedTasks`], this suits items that take too little time for a thread each. A thread holds at most two results.
-pub(crate) fn map_in_order<T: Send, U: Send>(
+pub fn map_in_order<T: Send, U: Send>(
     items: Vec<T>,
     threads: usize,
     map: &(dyn Fn(T) -> U + Sync),

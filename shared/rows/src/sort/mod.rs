@@ -12,10 +12,8 @@ mod merge;
 mod rows;
 mod space;
 mod spill;
-mod tasks;
 
 pub(crate) use external::ExternalSort;
 pub(crate) use keys::{KeyList, binary_array};
 pub(crate) use rows::{SortRows, bytes_of, concatenated, estimated_bytes, is_flat, shortest_start};
 pub use space::{ClientSpace, SortSpace, TemporarySpace};
-pub(crate) use tasks::{OrderedTasks, map_in_order};

@@ -3,10 +3,10 @@
 use super::batches::{
     Rendered, all_columns, all_rows, columnar_writer, from_arrow, from_parquet, render_text, write_encoded,
 };
+use super::error::unconvertible;
 use super::fields::Fields;
 use super::types::{is_computed, result_columns};
 use super::{ByLine, EncodeError, Encoder, LineEncoder, Verbatim, chain};
-use crate::encode_error::unconvertible;
 use quipu_calc::render::delimited::{RecordBuffer, csv_delimiter, without_header};
 use quipu_calc::render::record::csv_line;
 use quipu_calc::render::{ColumnarWriter, EVAL_CSV_HEADER, EvalOutcome, MapRenderer, csv_of, plain_of};

@@ -4,7 +4,7 @@ use super::merge::{RunMerge, RunPage};
 use super::rows::{SortRows, shortest_start};
 use super::space::SortSpace;
 use super::spill::SortFile;
-use super::tasks::{OrderedTasks, SortTask};
+use crate::tasks::{OrderedTask, OrderedTasks};
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
@@ -99,7 +99,7 @@ impl ExternalSort {
     }
 
     /// Adds the rows that `input` returns: at least one part, and about [`SortSizes::run_bytes`] in all.
-    pub(crate) fn push(&mut self, input: SortTask<Vec<SortRows>>) -> io::Result<()> {
+    pub(crate) fn push(&mut self, input: OrderedTask<Vec<SortRows>>) -> io::Result<()> {
         self.sizes = SortSizes::new(self.sizes.memory.min(self.space.memory_bytes()), self.sizes.threads);
         let (limit, page_bytes) = (self.limit, self.sizes.page_bytes);
         let sorted = self.sorting.push(Box::new(move || MemoryRun::new(&input()?, limit, page_bytes)))?;

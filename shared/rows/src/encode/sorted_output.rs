@@ -5,9 +5,8 @@
 
 use super::batches::{BatchSink, sortable_sink};
 use super::sorted::{BATCH_BYTES, RowCodec};
-use crate::sort::{
-    ExternalSort, OrderedTasks, SortRows, SortSpace, bytes_of, concatenated, estimated_bytes, shortest_start,
-};
+use crate::sort::{ExternalSort, SortRows, SortSpace, bytes_of, concatenated, estimated_bytes, shortest_start};
+use crate::tasks::OrderedTasks;
 use arrow_array::{ArrayRef, RecordBatch};
 use quipu_calc::render::group_rows;
 use quipu_spec::BLOCK_ROWS;
