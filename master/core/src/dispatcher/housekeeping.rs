@@ -34,7 +34,8 @@ const PERIOD_MAX: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Housekeeping {
     is_running: bool,
-    timer: Option<AbortHandle>,
+    /// The next [`DispatcherMessage::Tick`], and when it is due.
+    timer: Option<(Instant, AbortHandle)>,
     swept_at: Option<Instant>,
     results_swept: bool,
     schedules_read: bool,
@@ -150,6 +151,8 @@ impl DueRuns {
 impl Housekeeping {
     /// Reads the due work from the store on a blocking thread. The result arrives as [`DispatcherMessage::DueRead`].
     pub(super) fn begin(&mut self, ctx: &Context) {
+        // Ticks continue while this round waits for the store, because deadlines and retries depend on them.
+        self.set_timer(ctx, PERIOD_MAX);
         if std::mem::replace(&mut self.is_running, true) {
             return;
         }
@@ -166,7 +169,8 @@ impl Housekeeping {
         let now_ms = unix_ms();
         let overdue = ctx.args.jobs.index(|index| index.overdue(now_ms, BATCH_MAX));
         // A restarted dispatcher has no schedules cached, so it reads them even if they have not changed.
-        let changed = ctx.args.jobs.take_schedules_changed() || !std::mem::replace(&mut self.schedules_read, true);
+        let is_cached = std::mem::replace(&mut self.schedules_read, true);
+        let changed = ctx.args.jobs.take_schedules_changed() || !is_cached;
         let is_due = changed || self.schedule_due_ms.is_some_and(|due_ms| due_ms <= now_ms);
         if overdue.is_empty() && !is_due {
             return self.propose(ctx, DueRuns { next_due_ms: self.schedule_due_ms, ..DueRuns::default() });
@@ -228,28 +232,26 @@ impl Housekeeping {
             Box::new(move |decided| {
                 // The job index now counts the submitted jobs, so release their reservations.
                 drop(arriving);
-                if decided.as_ref().is_err_and(StoreError::is_leadership_change) {
-                    // Stop the dispatcher, which would otherwise wait forever for the outcome. Its successor finds the
-                    // due work.
-                    dispatcher.kill();
+                let outcomes = match decided {
+                    Ok(outcomes) => outcomes,
+                    // The commands may still be applied. The next dispatcher finds out which work is due.
+                    Err(error) if error.is_leadership_change() => return dispatcher.kill(),
+                    Err(error) => return drop(dispatcher.cast(DispatcherMessage::HousekeepingFailed(error))),
+                };
+                let refused = |outcome: &&CommandOutcome| {
+                    matches!(outcome, CommandOutcome::Unknown | CommandOutcome::KeyReused(_))
+                };
+                let schedule_outcomes =
+                    outcomes.get(outcomes.len().saturating_sub(replaced.len())..).unwrap_or_default();
+                if let Some(outcome) = schedule_outcomes.iter().find(refused) {
+                    tracing::warn!(outcome = ?outcome, "run of a schedule not submitted");
                 }
-                if let Ok(outcomes) = decided {
-                    let refused = |outcome: &&CommandOutcome| {
-                        matches!(outcome, CommandOutcome::Unknown | CommandOutcome::KeyReused(_))
-                    };
-                    let schedule_outcomes =
-                        outcomes.get(outcomes.len().saturating_sub(replaced.len())..).unwrap_or_default();
-                    if let Some(outcome) = schedule_outcomes.iter().find(refused) {
-                        tracing::warn!(outcome = ?outcome, "run of a schedule not submitted");
-                    }
-                    let accepted =
-                        schedule_outcomes.iter().map(|outcome| matches!(outcome, CommandOutcome::Accepted(_)));
-                    let ended = accepted.zip(replaced).filter(|(is_accepted, _)| *is_accepted);
-                    // If the dispatcher has stopped, the replaced runs are not cancelled and run to completion.
-                    let _ = dispatcher.cast(DispatcherMessage::Cancel(ended.flat_map(|(_, jobs)| jobs).collect()));
-                    // If the dispatcher has stopped, its successor finds the due work.
-                    let _ = dispatcher.cast(DispatcherMessage::HousekeepingDone { forgotten: outdated, more });
-                }
+                let accepted = schedule_outcomes.iter().map(|outcome| matches!(outcome, CommandOutcome::Accepted(_)));
+                let ended = accepted.zip(replaced).filter(|(is_accepted, _)| *is_accepted);
+                // If the dispatcher has stopped, the replaced runs are not cancelled and run to completion.
+                let _ = dispatcher.cast(DispatcherMessage::Cancel(ended.flat_map(|(_, jobs)| jobs).collect()));
+                // If the dispatcher has stopped, its successor finds the due work.
+                let _ = dispatcher.cast(DispatcherMessage::HousekeepingDone { forgotten: outdated, more });
             }),
         );
     }
@@ -285,17 +287,30 @@ impl Housekeeping {
         }
     }
 
-    /// Sets the timer for the next due job or schedule.
+    /// Ends a round whose commands the store refused. The next tick finds the same work again.
+    pub(super) fn failed(&mut self, error: &StoreError) {
+        tracing::warn!(%error, "due jobs and schedules were not recorded; retrying");
+        (self.is_running, self.schedules_read) = (false, false);
+    }
+
+    /// Advances the timer to the next due job or schedule. It is never postponed, or a steady stream of submissions would
+    /// keep it from firing.
     pub(super) fn watch_clock(&mut self, ctx: &Context) {
         let now_ms = unix_ms();
         let due_ms = ctx.args.jobs.index(|index| index.next_due_ms());
         let due_ms = due_ms.into_iter().chain(self.schedule_due_ms).min();
         let wait = due_ms.map_or(PERIOD_MAX, |at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms).max(1)));
-        if let Some(timer) = self.timer.take() {
-            timer.abort();
+        let wait = wait.min(PERIOD_MAX);
+        if self.timer.as_ref().is_none_or(|(due, _)| Instant::now() + wait < *due) {
+            self.set_timer(ctx, wait);
         }
-        let timer = ctx.myself.send_after(wait.min(PERIOD_MAX), || DispatcherMessage::Tick);
-        self.timer = Some(timer.abort_handle());
+    }
+
+    fn set_timer(&mut self, ctx: &Context, wait: Duration) {
+        let timer = ctx.myself.send_after(wait, || DispatcherMessage::Tick);
+        if let Some((_, previous)) = self.timer.replace((Instant::now() + wait, timer.abort_handle())) {
+            previous.abort();
+        }
     }
 }
 

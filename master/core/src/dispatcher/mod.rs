@@ -194,6 +194,8 @@ pub(crate) enum DispatcherMessage {
         /// Whether more work is due.
         more: bool,
     },
+    /// The store has refused the housekeeping commands.
+    HousekeepingFailed(StoreError),
     TunablesChanged,
     /// Jobs were paused, resumed or reprioritised.
     JobsChanged,
@@ -290,6 +292,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::CheckpointEnded(job, end) => state.checkpoint_ended(job, &end),
             DispatcherMessage::DueRead(read) => state.due_read(read),
             DispatcherMessage::HousekeepingDone { forgotten, more } => state.housekeeping_done(forgotten, more),
+            DispatcherMessage::HousekeepingFailed(error) => state.housekeeping_failed(&error),
             DispatcherMessage::TunablesChanged => state.follow_tunables(),
             DispatcherMessage::JobsChanged => state.jobs_changed(),
             DispatcherMessage::Tick => state.begin_housekeeping(),

@@ -176,6 +176,10 @@ impl DispatcherState {
         }
     }
 
+    pub(super) fn housekeeping_failed(&mut self, error: &StoreError) {
+        self.housekeeping.failed(error);
+    }
+
     /// Closes every worker connection. A durable job continues under the next master; clients that wait for it on this
     /// master get an error saying that the master has stopped.
     pub(super) fn stop(&mut self) {

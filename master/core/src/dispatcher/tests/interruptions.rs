@@ -4,6 +4,7 @@ use super::{Bench, sweep, work_on};
 use bytes::Bytes;
 use quipu_api::service::{Code, JobState, QueueService, StatusService, SubmitRequest};
 use quipu_master_store::StoreError;
+use quipu_master_store::apply::Changes;
 use quipu_master_store::command::Command;
 use quipu_master_store::kv::{Each, Kv, Writes};
 use quipu_master_store::record::Table;
@@ -99,12 +100,15 @@ fn deadline_ends_a_job_that_is_merging_its_partial_results() {
     runtime.expect("a runtime").block_on(async {
         let (bench, mut late) = delaying_completions().await;
         let _worker = work_on(&bench, &two_passes()).await;
-        let job = bench.submit(JobSpec { deadline_ms: Some(300), ..two_passes() }).await;
+        let job = bench.submit(JobSpec { deadline_ms: Some(1_500), ..two_passes() }).await;
         let (_release, released) = std::sync::mpsc::channel::<()>();
+        let jobs = Arc::clone(&bench.master.jobs);
         tokio::spawn(async move {
             let Some(answer) = late.recv().await else { return };
             // The merge that ends the pass needs the only blocking thread.
             tokio::task::spawn_blocking(move || released.recv());
+            // So does a round of housekeeping that begins before the deadline.
+            jobs.apply(&Changes { schedules: true, ..Changes::default() });
             answer();
         });
         assert_ends_with(&bench, job, Code::DeadlinePassed).await;

@@ -3,6 +3,7 @@
 mod completions;
 mod failures;
 mod groups;
+mod housekeeping;
 mod interruptions;
 mod queue;
 mod restarts;
@@ -163,7 +164,7 @@ impl Bench {
             nodes: Arc::default(),
             opener: opener.clone(),
             jobs_active_max,
-            jobs_kept_max: 1_000,
+            jobs_kept_max: 10_000,
             catch_up_max: 0,
             disk_wait: Duration::from_secs(3600),
             shared_files: false,
