@@ -18,6 +18,9 @@ def from_objects(values: Any, mask: Any = None, from_pandas: bool = False) -> pa
         if from_pandas and classes & {np.float16, np.float32}:
             # Among objects, pyarrow reads only a NaN of 64 bits as null.
             return pa.array(np.asarray(array), from_pandas=True)
+    elif array.type == pa.int64() and np.float16 in set(map(type, values)):
+        # Among ints, pyarrow truncates a float of 16 bits.
+        return from_objects([float(own) if type(own) is np.float16 else own for own in values], mask, from_pandas)
     elif (exact := _exact_type(values, array)) != array.type:
         return pa.array(values, exact, mask=mask, from_pandas=from_pandas)
     return array
@@ -48,6 +51,8 @@ def _exact_type(values: Any, array: pa.Array | pa.ChunkedArray) -> pa.DataType:
     classes = _classes(values)
     if any(issubclass(own, pa.Scalar) for own in classes):
         return kind
+    if pa.types.is_time(kind) and any(own.tzinfo for own in values):
+        raise TypeError("Arrow has no type for a time of day with a time zone")
     if pa.types.is_list(kind):
         import pyarrow.compute as pc
 

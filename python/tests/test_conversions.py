@@ -1,6 +1,6 @@
 """Values and types that pyarrow alone would change or refuse."""
 
-from datetime import date, datetime, time, timedelta
+from datetime import date, datetime, time, timedelta, timezone
 
 import numpy as np
 import pandas as pd
@@ -88,6 +88,8 @@ def test_nanoseconds_of_objects_distinguish_rows(scalar, column):
     [
         [pd.Timestamp(1), datetime(2020, 1, 1), pd.Timestamp("2020").as_unit("s")],
         [pd.Timestamp(0), datetime.max],
+        [np.float16(1.5), None, 2],
+        [time(1), None],
         [pd.Timedelta(np.timedelta64(5, "s")), timedelta(1)],
         [None, {"a": [None, pd.Timestamp(1)], "b": 1}, {"a": None, "b": 2}],
     ],
@@ -124,6 +126,7 @@ def test_categorical_keeps_its_zone():
     [
         [timedelta(1), 5],
         [time(1), 5],
+        [time(1, tzinfo=timezone(timedelta(hours=9)))],
         [[date(2020, 1, 1), datetime(2020, 1, 1, 5)]],
         pd.Categorical.from_codes([0, 1], pd.Index([date(2020, 1, 1), datetime(2020, 1, 1, 5)], dtype=object)),
         [pd.Timestamp(1), datetime.max],
