@@ -24,6 +24,17 @@ pub enum Decoded {
     Page(Page, Arc<Charge>),
     /// A record batch of Arrow IPC.
     Batch(RecordBatch, Arc<Charge>),
+    /// The entries of a dictionary page, which are cached under the offset of the page's body.
+    Offsets(Arc<TextOffsets>, Arc<Charge>),
+}
+
+/// The positions of the strings in a dictionary page.
+#[derive(Debug)]
+pub struct TextOffsets {
+    /// The offset of each entry, followed by the end of the last.
+    pub(crate) offsets: Vec<u32>,
+    /// The length of the longest entry.
+    pub(crate) longest: usize,
 }
 
 /// A cache of the most recently decoded pages or record batches of one file.

@@ -12,7 +12,7 @@ use super::deltas::wrapped_deltas;
 use super::general;
 use super::groups::ChunkFacts;
 use super::headers::{PageFacts, walk};
-use super::kept::{ChargedPage, Decoded, KeptPages};
+use super::kept::{ChargedPage, Decoded, KeptPages, TextOffsets};
 use super::layout::PageLayout;
 use super::levels::{longest_record, longest_text};
 use super::literals::{LiteralReader, TAG_BYTES_MAX};
@@ -31,6 +31,9 @@ use std::sync::Arc;
 /// Pages of at least this size are cached for the next shard, which may begin within them. Decompressing a page of this
 /// size again takes longer than most shards take to run.
 const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// The same size for a dictionary, which every shard of its row group needs. Most writers end a dictionary at 1 MiB, except
+/// that of a categorical column.
+const KEPT_DICTIONARY_BYTES_MIN: u32 = 2 * 1024 * 1024;
 /// Pages between this size and `KEPT_BYTES_MIN` are cached only if they cross a shard's boundary, and only until they
 /// are used.
 const SPLIT_BYTES_MIN: u32 = 128 * 1024;
@@ -117,11 +120,13 @@ pub struct CheckedPages {
     ahead: VecDeque<PageFacts>,
     /// A dictionary page that was skipped, and that the decoder may request later.
     deferred: Option<PageFacts>,
+    /// The dictionary page, if it is large and has more entries than the shard has rows in the chunk.
+    large_dictionary: Option<PageFacts>,
     values_bytes_max: u64,
     _ahead_charge: Charge,
     /// The memory charge for the decoder's copy of the dictionary, which stays allocated until the whole chunk has been
     /// read.
-    _dictionary_charge: Option<Arc<Charge>>,
+    dictionary_charge: Option<Arc<Charge>>,
 }
 
 impl CheckedPages {
@@ -156,8 +161,9 @@ impl CheckedPages {
                 .unwrap_or(0),
             ahead,
             deferred: None,
+            large_dictionary: None,
             _ahead_charge: ahead_charge,
-            _dictionary_charge: None,
+            dictionary_charge: None,
         })
     }
 
@@ -171,6 +177,9 @@ impl CheckedPages {
             let own = end.min(rows.end).saturating_sub(start.max(rows.start));
             if (1..end - start).contains(&own) && page.uncompressed >= SPLIT_BYTES_MIN {
                 self.split.push((page.offset, own, end - start - own));
+            }
+            if !page.is_data && page.uncompressed >= KEPT_DICTIONARY_BYTES_MIN && own < page.values.into() {
+                self.large_dictionary = Some(*page);
             }
             start = if page.is_data { end } else { start };
         }
@@ -200,12 +209,30 @@ impl CheckedPages {
         plain.map(|page| (page.values.into(), page.uncompressed.max(page.size).into()))
     }
 
+    /// Returns the positions of the strings in a large dictionary that has just been read, or `None` for any other
+    /// dictionary. The shards of a row group share what `locate` finds.
+    pub(super) fn large_dictionary_offsets(
+        &self,
+        locate: impl FnOnce() -> Option<Arc<TextOffsets>>,
+    ) -> Option<Arc<TextOffsets>> {
+        let (facts, charge) = (self.large_dictionary?, self.dictionary_charge.as_ref()?);
+        let body = facts.offset + u64::from(facts.header_len);
+        if let Some(Decoded::Offsets(offsets, _)) = self.charges.kept.get(body) {
+            return Some(offsets);
+        }
+        let offsets = locate()?;
+        if self.is_shared {
+            self.charges.kept.keep(body, Decoded::Offsets(Arc::clone(&offsets), Arc::clone(charge)));
+        }
+        Some(offsets)
+    }
+
     /// Returns a page, and keeps its memory charged to the budget for as long as a decoder uses it.
     fn decode(&mut self, facts: PageFacts) -> Result<Page> {
         let read = || self.read(facts).inspect(|(_, charge)| self.charges.hold(Arc::clone(charge)));
         let (page, charge) = self.latest.as_ref().map_or_else(read, |latest| latest.latest_or_read(facts, read))?;
         if !facts.is_data {
-            self._dictionary_charge = Some(charge);
+            self.dictionary_charge = Some(charge);
         }
         Ok(page)
     }
@@ -234,12 +261,15 @@ impl CheckedPages {
         charges.granted(charges.memory.grow(&mut charge, expanded))?;
         let charge = Arc::new(charge);
         let page = with_charge(page, &charge);
-        // Cache only compressed pages. An uncompressed page is as fast to read again, and caching it may keep the whole
-        // input of a shard in memory.
+        // An uncompressed data page is as fast to read again, and an uncompressed page that is not from a file may keep
+        // the whole input of a shard in memory.
+        let is_large_dictionary = !facts.is_data && self.large_dictionary.is_some();
+        let is_worth_keeping = u64::from(facts.size) < bytes || (is_large_dictionary && self.file().is_some());
         let other_rows = if self.is_sparse { 0 } else { other_rows };
-        let rows_left = if self.is_shared && bytes >= KEPT_BYTES_MIN { u64::MAX } else { other_rows };
+        let is_large = bytes >= KEPT_BYTES_MIN || is_large_dictionary;
+        let rows_left = if self.is_shared && is_large { u64::MAX } else { other_rows };
         // A neighbour may have decoded and cached the same page meanwhile, and will not claim it.
-        if rows_left > 0 && u64::from(facts.size) < bytes && charges.kept.claim(facts.offset, own_rows).is_none() {
+        if rows_left > 0 && is_worth_keeping && charges.kept.claim(facts.offset, own_rows).is_none() {
             charges.kept.keep_for(facts.offset, Decoded::Page(page.clone(), Arc::clone(&charge)), rows_left);
         }
         Ok((page, charge))

@@ -92,6 +92,29 @@ fn successive_scans_read_in_opposite_orders_and_fail_alike() {
     }
 }
 
+#[test]
+fn shards_share_a_large_dictionary_and_copy_only_their_own_strings() {
+    let text = |row: u64| (row % 7 != 3).then(|| format!("{:é>20}", row % 90_000));
+    let column: ArrayRef = Arc::new(arrow_array::StringArray::from_iter((0..ROWS as u64).map(text)));
+    let properties =
+        WriterProperties::builder().set_compression(Compression::SNAPPY).set_dictionary_page_size_limit(1 << 30);
+    let bytes = written(&RecordBatch::try_from_iter([("s", column)]).unwrap(), properties.build());
+    let source = Arc::new(RecordingFile(bytes.clone(), Mutex::default()));
+    let file = ColumnarFile::open(TableFormat::Parquet, Source::Ranges(source.clone())).unwrap();
+    let (memory, kept) = (RunMemory::new(ByteBudget::new("none", u64::MAX)), Arc::default());
+    for first in [0, 23, 7].map(|block| block * BLOCK_ROWS) {
+        let (rows, decode) = (first..first + BLOCK_ROWS, Decode::Selected);
+        let expected = Vec::from_iter(rows.clone().map(text));
+        let request = RowsRequest { wanted: &[0], decode, kept: None, whole_blocks: true, rows, predicates: &[] };
+        let (mut reader, mut block) = (file.read(&schema(&bytes), request, &memory, &kept).unwrap(), Block::default());
+        reader.next_block(&mut block).unwrap();
+        assert!(matches!(block.columns[0], Column::String(quipu_spec::block::Texts::Plain(_))));
+        let batch = reader.read_selected(None).unwrap().unwrap().remove(0);
+        assert!(batch.column(0).as_string_view().iter().eq(expected.iter().map(Option::as_deref)));
+    }
+    assert_eq!(source.1.lock().iter().filter(|offset| **offset < 100).count(), 1);
+}
+
 #[derive(Debug)]
 struct HasId;
 

@@ -26,6 +26,8 @@ const STREAMED_LEVEL_BYTES_MAX: usize = 32 * 1024;
 const SPARSE_PICKS_MAX: usize = 2;
 /// Up to this many selected rows of a block, their strings are copied from a large dictionary one by one.
 const COPIED_PICKS_MAX: usize = 128;
+/// Strings are copied from a dictionary only if none is longer, which bounds the memory of a block.
+const COPIED_TEXT_BYTES_MAX: usize = 2048;
 
 impl From<Damaged> for ParquetError {
     fn from(_: Damaged) -> Self {
@@ -67,7 +69,10 @@ enum Dictionary {
     Numbers(Bytes),
     /// A string dictionary, with the lengths of the entries that are too long for a formula.
     Texts(Arc<TextList>, HashMap<u32, usize>),
+    /// Strings that are copied for as long as few rows are picked.
     Stored(StoredTexts),
+    /// Strings that are always copied, because they outnumber the shard's rows.
+    Large(StoredTexts),
 }
 
 struct DataPage {
@@ -228,7 +233,16 @@ impl ChunkReader {
             let len = Some(count * self.storage.width()).filter(|len| *len <= bytes.len()).ok_or(Damaged)?;
             return Ok(Dictionary::Numbers(bytes.slice(..len)));
         }
-        if has_few_picks && let Some(stored) = StoredTexts::new(bytes, count, &mut scratch.spans) {
+        let mut locate = || StoredTexts::new(bytes, count, &mut scratch.spans);
+        if let Some(entries) = self.pages.large_dictionary_offsets(|| Some(locate()?.entries))
+            && entries.longest <= COPIED_TEXT_BYTES_MAX
+            // The cached offsets may be those of a file that has changed since.
+            && entries.offsets.last().is_some_and(|end| *end as usize <= bytes.len())
+        {
+            return Ok(Dictionary::Large(StoredTexts { bytes: bytes.clone(), entries }));
+        }
+        if has_few_picks && let Some(stored) = locate().filter(|stored| stored.entries.longest <= COPIED_TEXT_BYTES_MAX)
+        {
             return Ok(Dictionary::Stored(stored));
         }
         self.converted_texts(bytes, count, scratch)
@@ -358,7 +372,9 @@ impl ChunkReader {
                             out.too_long.extend(refused);
                         }
                     }
-                    (Dictionary::Stored(stored), Column::String(texts)) => stored.append_to(texts, indexes)?,
+                    (Dictionary::Stored(stored) | Dictionary::Large(stored), Column::String(texts)) => {
+                        stored.append_to(texts, indexes)?
+                    }
                     (Dictionary::Numbers(entries), numbers) => {
                         self.storage.append_numbers(entries, Some(indexes), numbers)?;
                     }
@@ -382,8 +398,13 @@ impl ChunkReader {
             let page = self.pages.get_next_page()?.ok_or(Damaged)?;
             self.dictionary = SCRATCH.with_borrow_mut(|scratch| self.dictionary_of(page, false, scratch))?;
         }
-        let Dictionary::Texts(entries, _) = &self.dictionary else { return Ok(true) };
-        Ok(entries.parts().1.iter().all(|(start, end)| (end - start) as u64 <= row_bytes))
+        Ok(match &self.dictionary {
+            Dictionary::Texts(entries, _) => {
+                entries.parts().1.iter().all(|(start, end)| (end - start) as u64 <= row_bytes)
+            }
+            Dictionary::Stored(stored) | Dictionary::Large(stored) => stored.entries.longest as u64 <= row_bytes,
+            Dictionary::None | Dictionary::Numbers(_) => true,
+        })
     }
 
     /// Returns an upper bound on the length of any string, from the sizes of the pages.

@@ -2,25 +2,24 @@
 
 use super::hybrid::Damaged;
 use super::values::{append_texts, check_indexes, find_texts};
+use crate::kept::TextOffsets;
 use bytes::Bytes;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::Texts;
+use std::sync::Arc;
 
 /// A dictionary with fewer entries is cheap to convert as a whole.
 const ENTRIES_MIN: usize = 4096;
-/// The longest entry, which bounds the memory of rows that each have a copy.
-const TEXT_BYTES_MAX: usize = 256;
 /// The bytes of the length that precedes each string.
 const LENGTH_BYTES: usize = 4;
 
 pub(super) struct StoredTexts {
     pub(super) bytes: Bytes,
-    /// The offset of each entry, followed by the end of the last.
-    offsets: Vec<u32>,
+    pub(super) entries: Arc<TextOffsets>,
 }
 
 impl StoredTexts {
-    /// Locates `count` plain-encoded strings. Returns `None` if they are few, long or damaged.
+    /// Locates `count` plain-encoded strings. Returns `None` if they are few or damaged.
     pub(super) fn new(bytes: &Bytes, count: usize, spans: &mut Vec<(usize, usize)>) -> Option<Self> {
         if count < ENTRIES_MIN || u32::try_from(bytes.len()).is_err() {
             return None;
@@ -33,17 +32,18 @@ impl StoredTexts {
             base += len;
         }
         let longest = offsets.iter().zip(&offsets[1..]).map(|(start, end)| end.wrapping_sub(*start)).fold(0, u32::max);
-        (longest as usize <= LENGTH_BYTES + TEXT_BYTES_MAX).then(|| Self { bytes: bytes.clone(), offsets })
+        let entries = Arc::new(TextOffsets { offsets, longest: longest as usize - LENGTH_BYTES });
+        Some(Self { bytes: bytes.clone(), entries })
     }
 
     pub(super) fn count(&self) -> usize {
-        self.offsets.len() - 1
+        self.entries.offsets.len() - 1
     }
 
     /// Appends copies of the entries at `indexes` to `texts`.
     pub(super) fn append_to(&self, texts: &mut Texts, indexes: &[u32]) -> Result<(), Damaged> {
         check_indexes(indexes, self.count())?;
-        let offset = |index: u32| self.offsets[index as usize] as usize;
+        let offset = |index: u32| self.entries.offsets[index as usize] as usize;
         let spans = Vec::from_iter(indexes.iter().map(|index| (offset(*index) + LENGTH_BYTES, offset(index + 1))));
         let mut more = Texts::default();
         append_texts(&self.bytes, &spans, more.plain(), usize::MAX, |_, _| {})?;
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn dictionary_with_a_long_entry_is_refused() {
-        assert!(stored(&[b'x'; TEXT_BYTES_MAX + 1]).is_none());
+    fn longest_entry_is_found() {
+        assert_eq!(stored(&[b'x'; 257]).unwrap().entries.longest, 257);
     }
 }
