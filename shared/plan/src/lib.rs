@@ -13,6 +13,7 @@
 mod advice;
 mod attached;
 mod caveats;
+mod copying;
 mod empty;
 mod error;
 mod explain;

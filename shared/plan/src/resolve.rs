@@ -1,6 +1,7 @@
 //! Resolves the tables of a job: opens them, and adapts the job's spec to their schemas. Clients and masters run the
 //! same code.
 
+use crate::copying::may_copy_chunks;
 use crate::empty::fit_empty_columns;
 use crate::lookups::{OpenLookups, keep_text_keys};
 use crate::{OpenTable, PlanError, TableOpener};
@@ -12,7 +13,7 @@ use quipu_calc::windows::reads_row_number;
 use quipu_dataset::{DatasetVersion, TableUse, copied_group_rows};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{JobKind, JobSpec, RowFormat, Scalar, TableFormat, TableSchema};
+use quipu_spec::job::{JobKind, JobSpec, Scalar, TableSchema};
 use quipu_spec::query::JobSources;
 use std::collections::BTreeMap;
 
@@ -77,7 +78,7 @@ impl TableOpener {
             opened.warnings.iter().for_each(|warning| self.observer.warn(warning));
             name_replaced_columns(spec, &opened.schema)?;
             bind_nulls(spec, &opened.schema, &sources.null_as)?;
-            spec.copy_chunks = spec.format == RowFormat::Parquet && opened.schema.format == TableFormat::Parquet;
+            spec.copy_chunks = may_copy_chunks(spec, &opened, |path| self.storage.folders.open(None, path).ok());
             spec.copy_zstd = spec.copy_chunks;
             table = Some(opened);
         }
