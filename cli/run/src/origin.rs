@@ -1,44 +1,57 @@
 //! Names the files that a job's tables came from, which a dataset compares when an idempotency key is used again.
 
-use quipu_dataset::{OpenDataset, TableOrigin};
+use crate::failure::Failure;
+use quipu_dataset::{OpenDataset, TableOrigin, is_storage_failure};
 use quipu_node::objects::is_url;
 use quipu_plan::JobTables;
 use quipu_spec::dataset::{PartLocation, run_of};
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// Returns the origins of the tables of a job that writes the dataset `output`.
-pub(crate) fn table_origins(tables: &JobTables, output: &Path) -> BTreeMap<String, TableOrigin> {
+pub(crate) fn table_origins(tables: &JobTables, output: &Path) -> Result<BTreeMap<String, TableOrigin>, Failure> {
     let input = tables.table.iter().map(|table| (String::new(), table));
     let lookups = tables.lookups.iter().map(|(name, table)| (name.clone(), table));
-    input.chain(lookups).map(|(name, table)| (name, table_origin(table, output))).collect()
+    input.chain(lookups).map(|(name, table)| Ok((name, table_origin(table, output)?))).collect()
 }
 
-fn table_origin(table: &OpenDataset, output: &Path) -> TableOrigin {
-    let output = output.canonicalize().unwrap_or_else(|_| output.to_owned());
+fn table_origin(table: &OpenDataset, output: &Path) -> Result<TableOrigin, Failure> {
+    let resolved = if is_url(&output.to_string_lossy()) { None } else { inspect(output, Path::canonicalize)? };
+    let output = resolved.as_deref().unwrap_or(output);
     let (mut origin, mut files) = (TableOrigin::default(), Vec::new());
     for part in table.parts() {
         // A committed file that is still staged does not exist under its name.
-        let file = canonical_file(&part.name).or_else(|| match &part.place {
-            PartLocation::Shared { path, .. } if run_of(path).is_some() => canonical_file(path),
-            _ => None,
-        });
+        let file = match (canonical_file(&part.name)?, &part.place) {
+            (None, PartLocation::Shared { path, .. }) if run_of(path).is_some() => canonical_file(path)?,
+            (file, _) => file,
+        };
         match run_of(&part.name) {
-            Some(run) if file.as_ref().is_some_and(|file| file.starts_with(&output)) => {
+            Some(run) if file.as_ref().is_some_and(|file| file.starts_with(output)) => {
                 origin.runs.insert(run.to_owned());
             }
             _ => files.push(file.map(|file| file.display().to_string())),
         }
     }
-    TableOrigin { files: files.into_iter().collect(), ..origin }
+    Ok(TableOrigin { files: files.into_iter().collect(), ..origin })
 }
 
 /// Returns the canonical path of a regular file, or a URL without its query, which may hold a changing signature.
-fn canonical_file(name: &str) -> Option<PathBuf> {
+fn canonical_file(name: &str) -> Result<Option<PathBuf>, Failure> {
     if is_url(name) {
-        return name.split('?').next().map(PathBuf::from);
+        return Ok(name.split('?').next().map(PathBuf::from));
     }
-    Path::new(name).canonicalize().ok().filter(|path| path.is_file())
+    let Some(path) = inspect(name.as_ref(), Path::canonicalize)? else { return Ok(None) };
+    Ok(inspect(&path, Path::metadata)?.is_some_and(|found| found.is_file()).then_some(path))
+}
+
+/// Returns `None` for a missing or forbidden path. A failure of the storage is an error, because an unknown origin
+/// matches any input.
+fn inspect<T>(path: &Path, call: fn(&Path) -> io::Result<T>) -> Result<Option<T>, Failure> {
+    match call(path) {
+        Err(error) if is_storage_failure(&error) => Err(Failure::read(&error, &path.display())),
+        found => Ok(found.ok()),
+    }
 }
 
 #[cfg(test)]
@@ -67,7 +80,7 @@ mod tests {
             let output = self.0.path().join("d/");
             let inputs = Vec::from_iter(inputs.iter().map(|name| self.0.path().join(name)));
             let table = open(&inputs, &ReadOptions::default(), &Cancel::default()).unwrap();
-            origin.tables.insert(String::new(), table_origin(&table, &output));
+            origin.tables.insert(String::new(), table_origin(&table, &output).unwrap());
             let map = json!({ "formula": "", "name": "y", "schema": table.schema, "input": table.input() });
             let spec = serde_json::from_value(json!({ "kind": { "map": map }, "format": "csv" })).unwrap();
             let options = WriteOptions { append: true, ..WriteOptions::default() };

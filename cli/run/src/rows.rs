@@ -83,7 +83,7 @@ impl QueryRun {
         let query = Query { format: plan.rows(), errors, output: None, ..query };
         let PreparedJob { mut spec, tables, .. } = session.prepare(&query, &options, is_verbose).await?;
         totals::bind(&session, &mut spec, job.no_wait).await?;
-        let plan = plan.reading(&tables, &job);
+        let plan = plan.reading(&tables, &job)?;
         if query.table.is_none() {
             return plan.run(&session, spec, &job).await;
         }
@@ -156,15 +156,15 @@ impl RowsPlan {
 
     /// Tells the staged output, if there is one, which table versions the job reads, so that its commit can detect a
     /// concurrent change. For a job with an idempotency key, also records the tables' files.
-    pub(crate) fn reading(mut self, tables: &JobTables, job: &JobOptions) -> Self {
+    pub(crate) fn reading(mut self, tables: &JobTables, job: &JobOptions) -> Result<Self, Failure> {
         if let Some(output) = self.output.file()
             && self.staged.is_some()
             && job.idempotency_key.is_some()
         {
-            self.origin.tables = table_origins(tables, output);
+            self.origin.tables = table_origins(tables, output)?;
         }
         self.staged.iter_mut().for_each(|staged| staged.note_read(tables));
-        self
+        Ok(self)
     }
 
     /// See [`StagedOutput::repeats_workbook`].

@@ -265,8 +265,9 @@ impl Staging {
             Ok(ran) => {
                 let staged = staged?;
                 session.signals.await_outcome();
-                let commit = move || staged.commit().map(|()| self.precision.and_then(|check| check.warning()));
-                if let Some(warning) = ended(spawn_blocking(commit)).await? {
+                let commit =
+                    move || Ok([staged.commit_with_advisory()?, self.precision.and_then(|check| check.warning())]);
+                for warning in ended(spawn_blocking(commit)).await?.into_iter().flatten() {
                     session.ui.advise(&warning);
                 }
                 Ok(ran)

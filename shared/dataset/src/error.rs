@@ -1,9 +1,16 @@
 //! The error type of this crate.
 
+use nix::libc::{EACCES, EILSEQ, EINVAL, ELOOP, ENAMETOOLONG, ENOENT, ENOTDIR, EPERM};
 use quipu_calc::table::TableError;
 use quipu_node::objects::ObjectError;
 use quipu_spec::storage::COMMITTED_HINT;
 use std::io;
+
+/// Returns whether a file system has failed, as opposed to answering that a path is missing, forbidden or malformed.
+pub fn is_storage_failure(error: &io::Error) -> bool {
+    let answers = [ENOENT, ENOTDIR, EACCES, EPERM, ENAMETOOLONG, EINVAL, EILSEQ, ELOOP];
+    error.raw_os_error().is_some_and(|code| !answers.contains(&code))
+}
 
 /// Why a dataset could not be read or written. Messages name options as the command line spells them.
 #[derive(Debug, thiserror::Error)]
@@ -95,6 +102,11 @@ impl DatasetError {
             Self::Cleanup(_) => Some(COMMITTED_HINT),
             _ => None,
         }
+    }
+
+    /// Returns whether a file system has failed during a read.
+    pub(crate) fn is_storage_failure(&self) -> bool {
+        matches!(self, Self::Read { error, .. } if is_storage_failure(error))
     }
 
     pub(crate) fn options(message: impl Into<String>) -> Self {

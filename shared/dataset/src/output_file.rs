@@ -1,6 +1,6 @@
 //! An output file that appears complete or not at all.
 
-use crate::error::DatasetError;
+use crate::error::{DatasetError, is_storage_failure};
 #[cfg(target_os = "linux")]
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use std::fs::{self, File, Permissions};
@@ -68,7 +68,10 @@ impl OutputFile {
 
     fn open_file(path: &Path) -> io::Result<Self> {
         // Resolve symbolic links, so that the commit replaces the link's target and not the link itself.
-        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
+        let path = match fs::canonicalize(path) {
+            Err(error) if is_storage_failure(&error) => return Err(error),
+            resolved => resolved.unwrap_or_else(|_| path.to_path_buf()),
+        };
         let mut permissions = Permissions::from_mode(0o666);
         match fs::metadata(&path) {
             Ok(there) if there.is_dir() => return Err(io::ErrorKind::IsADirectory.into()),

@@ -9,7 +9,7 @@ use quipu_calc::lookup::LOOKUPS_MAX;
 use quipu_calc::lower::{no_input, no_lookup_table, no_schema};
 use quipu_calc::program::CompileError;
 use quipu_calc::totals::{bound_total, has_earlier_pass};
-use quipu_dataset::{Cancel, SharedStorage, listings};
+use quipu_dataset::{Cancel, SharedStorage, try_listings};
 use quipu_node::config::{Config, LimitsConfig};
 use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectStores, SharedUrls};
@@ -49,11 +49,14 @@ impl TableAccess {
     }
 
     /// Lists `paths` for workers to confirm. Returns nothing in an embedded cluster, which has only one view. Blocks.
-    pub fn listings(&self, paths: impl Iterator<Item = String>) -> Listings {
+    ///
+    /// # Errors
+    /// The file system has failed.
+    pub fn listings(&self, paths: impl Iterator<Item = String>) -> Result<Listings, ServiceError> {
         if self.dirs == SharedDirs::Any {
-            return Listings::new();
+            return Ok(Listings::new());
         }
-        listings(&self.dirs, paths.take(LISTINGS_MAX).collect())
+        try_listings(&self.dirs, paths.take(LISTINGS_MAX).collect()).map_err(|error| on_master(error.into()))
     }
 
     /// Returns whether a path of a job's input is more than one file, whose version workers check anyway.
@@ -143,7 +146,7 @@ pub fn resolve_shared(spec: &mut JobSpec, access: &TableAccess) -> Result<Vec<St
     let tables = opener.resolve(&mut resolved, &sources, &ResolveHints::default()).map_err(on_master)?;
     let listed = sources.table.iter().flat_map(|table| table.paths.iter().rev()).filter(|path| access.is_listed(path));
     let listed = sources.lookups.values().flat_map(|table| &table.paths).chain(listed);
-    resolved.listings = access.listings(listed.map(|path| path.to_string_lossy().into_owned()));
+    resolved.listings = access.listings(listed.map(|path| path.to_string_lossy().into_owned()))?;
     for (name, lookup) in &mut resolved.lookups {
         if let Some(table) = tables.lookups.get(name) {
             let schema = lookup.table.schema.clone();

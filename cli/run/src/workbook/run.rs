@@ -61,7 +61,7 @@ impl WorkbookCommand {
         // A committed rewrite may have removed columns that the workbook reads.
         if !plan.errors.is_empty()
             && let Some((_, output)) = outputs.pop_first()
-            && output.reading(&open.tables, &self.job).repeats_workbook(&session, &self.job).await
+            && output.reading(&open.tables, &self.job)?.repeats_workbook(&session, &self.job).await
         {
             return Ok(());
         }
@@ -170,7 +170,7 @@ impl PassRunner for ResultWriter<'_> {
         // This is the last pass, so no later failure can invalidate its output. Run and commit it as `map` does.
         let spec = self.jobs.with_options(JobSpec { format: output.rows(), ..spec });
         let mut options = self.jobs.args.job.clone();
-        let mut output = output.limited(pass.limit).reading(self.tables, &options);
+        let mut output = output.limited(pass.limit).reading(self.tables, &options)?;
         if !self.jobs.args.writes_dataset() {
             options.idempotency_key = Some(self.jobs.next_key());
         } else if options.idempotency_key.is_some() && self.jobs.count > 0 {

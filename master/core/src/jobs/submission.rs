@@ -66,7 +66,7 @@ impl JobOpener {
             // The pass of a workbook names the paths that this master has opened. An older master could not read them.
             JobOrigin::Client if !listings.is_empty() && self.store.check_planning().is_ok() => {
                 let access = admission.table_access(&request.spec.queue.namespace);
-                request.spec.listings = access.listings(listings.into_keys());
+                request.spec.listings = access.listings(listings.into_keys())?;
             }
             _ => {}
         }

@@ -128,7 +128,7 @@ pub(crate) struct CommittedFiles {
     /// The roots of the datasets whose manifests list a file that was passed to [`Self::has`].
     used: HashSet<String>,
     /// The roots of the datasets in whose partitions a pattern has looked, even if it found no file.
-    pub(crate) searched: HashSet<String>,
+    searched: HashSet<String>,
 }
 
 impl CommittedFiles {
@@ -172,6 +172,17 @@ impl CommittedFiles {
             }
         }
         Ok(found)
+    }
+
+    /// Counts the dataset at `root` as read if `selects` accepts a path like those of its rows. Call
+    /// [`Self::paths_in`] first.
+    pub(crate) fn note_search(&mut self, root: &str, selects: impl Fn(&str) -> bool) {
+        if let Some(Some(known)) = self.by_dir.get(root)
+            && !self.used.contains(root)
+            && known.paths.iter().chain(&known.manifest.example_path()).any(|path| selects(path))
+        {
+            self.searched.insert(root.to_owned());
+        }
     }
 
     /// Returns a warning about a file for which [`Self::has`] has returned false.

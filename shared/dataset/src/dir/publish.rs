@@ -3,21 +3,22 @@
 //! Any process may do this at any time, even with an outdated manifest. That is safe because a run that has ended stays
 //! ended, and the manifest never again lists a file of an ended run that it omits.
 
-use super::layout::{MANIFEST, abort_marker, commit_marker, is_final_path, is_run_path, staged_path, undeleted_marker};
+use super::layout::{
+    MANIFEST, abort_marker, commit_marker, is_final_path, is_run_path, partial_path, staged_path, undeleted_marker,
+};
 use super::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
 use nix::sys::statvfs::statvfs;
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::dataset::in_parallel;
-use quipu_node::files::{SharedDirs, SharedFileError};
+use quipu_node::files::SharedFileError;
 use quipu_node::objects::{ListScope, ObjectError, is_url};
 use quipu_spec::dataset::{DatasetFile, directory_of, run_of};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::fs::File;
+use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::OnceLock;
-use std::{fs, io};
-use uuid::Uuid;
 
 /// The number of concurrent copies in an object store.
 const REQUESTS_AT_ONCE: usize = 32;
@@ -99,6 +100,12 @@ impl DatasetDir {
         // old and new rows.
         let mut old = BTreeSet::from_iter(leftovers.among(&published));
         old.extend(replaced.iter().copied().filter(|path| !leftovers.kept.contains(*path)));
+        let staged: HashSet<&str> = private.iter().map(|file| file.path.as_str()).collect();
+        if !is_url(&self.root) {
+            // A file that was replaced before its publication may have a partial copy, which no reader sees.
+            let unpublished = old.iter().filter(|path| is_final_path(path) && staged.contains(&*staged_path(path)));
+            unpublished.for_each(|path| drop(self.remove_partial(path)));
+        }
         failures.extend(self.remove_all(&Vec::from_iter(old)));
         // Without a marker, the next writer would take the remaining files for restored ones, and keep them.
         let failed = failures.iter().filter(|(path, _)| is_final_path(path)).filter_map(|(path, _)| run_of(path));
@@ -108,7 +115,6 @@ impl DatasetDir {
             if is_due { self.mark(&marker) } else { Ok(()) }
         });
 
-        let staged: HashSet<&str> = private.iter().map(|file| file.path.as_str()).collect();
         let sizes: HashMap<&str, u64> = published.iter().map(|file| (file.path.as_str(), file.bytes)).collect();
         let is_staged = |file: &&DatasetFile| staged.contains(staged_path(&file.path).as_str());
         let waiting = manifest.files().filter(is_staged).filter(|file| is_final_path(&file.path));
@@ -240,9 +246,7 @@ impl DatasetDir {
     fn publish_files(&self, files: &[&DatasetFile]) -> FileFailures {
         let mut failures = FileFailures::new();
         for DatasetFile { path, .. } in files {
-            let from = self.local_path(&staged_path(path));
-            let renamed = from.and_then(|from| self.on_disk(path, |dirs, to| move_file(dirs, &from, to)));
-            if let Err(error) = renamed
+            if let Err(error) = self.move_file(path)
                 && error.kind() != io::ErrorKind::NotFound
             {
                 failures.push((path.clone(), DatasetError::write(&self.at(path), error)));
@@ -254,6 +258,32 @@ impl DatasetDir {
             }
         }
         failures
+    }
+
+    /// Renames a staged file to its final `path`. Outside a cluster's worker, a file for another mount is copied instead.
+    fn move_file(&self, path: &str) -> io::Result<()> {
+        let (from, to) = (self.local_path(&staged_path(path))?, self.local_path(path)?);
+        match self.dirs.rename(&from, &to) {
+            // This error also stands for `EXDEV`.
+            Err(SharedFileError::OutputLink { .. }) if !self.is_confined() => {}
+            renamed => return Ok(renamed?),
+        }
+        // Under the lock, only one process copies the file, and an existing partial copy is that of a dead process.
+        let _lock = self.lock().map_err(io::Error::other)?;
+        self.remove_partial(path)?;
+        let (mut source, partial) = (File::open(&from)?, self.local_path(&partial_path(path))?);
+        let mut copy = self.dirs.open_lock(&partial)?;
+        let copied = io::copy(&mut source, &mut copy).and_then(|_| copy.sync_all());
+        copied.and_then(|()| Ok(self.dirs.rename(&partial, &to)?)).inspect_err(|_| drop(self.remove_partial(path)))?;
+        self.dirs.sync_directory_of(&to)?;
+        Ok(self.dirs.remove(&from)?)
+    }
+
+    fn remove_partial(&self, path: &str) -> io::Result<()> {
+        match self.on_disk(&partial_path(path), |dirs, path| dirs.remove(path)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
     }
 
     /// Publishes files in an object store, with one request per file plus one listing.
@@ -300,19 +330,6 @@ impl DatasetDir {
             }
         }
         Ok(copied)
-    }
-}
-
-/// Renames a file. Outside a cluster's worker, a file for another mount is copied instead.
-fn move_file(dirs: &SharedDirs, from: &Path, to: &Path) -> Result<(), SharedFileError> {
-    match dirs.rename(from, to) {
-        // This error also stands for `EXDEV`.
-        Err(SharedFileError::OutputLink { path, .. }) if *dirs == SharedDirs::Any => {
-            let bytes = fs::read(from).map_err(|error| SharedFileError::Io { path, error })?;
-            dirs.write(to, &to.with_file_name(format!(".quipu-{}.partial", Uuid::new_v4())), &bytes)?;
-            dirs.remove(from)
-        }
-        renamed => renamed,
     }
 }
 

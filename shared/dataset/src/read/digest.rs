@@ -1,7 +1,8 @@
 //! Digests of shared paths, by which workers confirm what a master has listed.
 
 use super::pattern::FilePattern;
-use quipu_node::files::{SharedDirs, revalidate};
+use crate::error::{DatasetError, is_storage_failure};
+use quipu_node::files::{SharedDirs, SharedFileError, revalidate};
 use quipu_node::probe::mounts_holding;
 use quipu_spec::storage::{ListingDigest, Listings};
 use std::collections::BTreeSet;
@@ -15,28 +16,53 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Returns the digests of those directories, patterns and files among `paths` that can be read within `dirs`.
 pub fn listings(dirs: &SharedDirs, paths: Vec<String>) -> Listings {
-    paths.into_iter().filter_map(|path| digest(dirs, &path).map(|digest| (path, digest))).collect()
+    paths.into_iter().filter_map(|path| digest(dirs, &path).ok().map(|digest| (path, digest))).collect()
+}
+
+/// Like [`listings`], for the master that plans a job. Workers confirm only the paths that it returns.
+///
+/// # Errors
+/// If the file system fails twice for one path.
+pub fn try_listings(dirs: &SharedDirs, paths: Vec<String>) -> Result<Listings, DatasetError> {
+    let list = |path: String| {
+        // On NFS, a handle becomes stale if another machine replaces its file or directory.
+        let retry = |error: DatasetError| if error.is_storage_failure() { digest(dirs, &path) } else { Err(error) };
+        match digest(dirs, &path).or_else(retry) {
+            Ok(digest) => Some(Ok((path, digest))),
+            Err(error) => error.is_storage_failure().then_some(Err(error)),
+        }
+    };
+    paths.into_iter().filter_map(list).collect()
 }
 
 fn short(hash: blake3::Hash) -> u64 {
     u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
 }
 
-fn digest(dirs: &SharedDirs, text: &str) -> Option<ListingDigest> {
+fn digest(dirs: &SharedDirs, text: &str) -> Result<ListingDigest, DatasetError> {
     let (path, mut digest) = (Path::new(text), ListingDigest::default());
-    dirs.dir_of(path).ok()?;
+    let failure = |error| DatasetError::read(text, error);
+    dirs.dir_of(path).map_err(|error| failure(error.into()))?;
     revalidate(path);
-    let locations = if let Ok(file) = dirs.open(None, path) {
-        let size = file.metadata().ok()?.len().to_le_bytes();
-        let hash = blake3::Hasher::new().update(&size).update_reader(file.take(FILE_BYTES_MAX)).ok()?.finalize();
+    let file = match dirs.open(None, path) {
+        Err(SharedFileError::Io { error, .. }) if is_storage_failure(&error) => return Err(failure(error)),
+        opened => opened.ok(),
+    };
+    let locations = if let Some(file) = file {
+        let size = file.metadata().map_err(failure)?.len().to_le_bytes();
+        let hash =
+            blake3::Hasher::new().update(&size).update_reader(file.take(FILE_BYTES_MAX)).map_err(failure)?.finalize();
         digest.groups.insert(0, (1, short(hash)));
-        vec![path.canonicalize().ok()?]
+        vec![path.canonicalize().map_err(failure)?]
     } else {
-        let pattern =
-            if dirs.metadata(path).is_ok() { FilePattern::dir(text) } else { FilePattern::parse(text).ok()? };
-        let (files, mut parents) = (pattern.walk_within(dirs, FILES_MAX).ok()?.files, BTreeSet::new());
+        let pattern = match dirs.metadata(path) {
+            Ok(_) => FilePattern::dir(text),
+            Err(error) if is_storage_failure(&error) => return Err(failure(error)),
+            Err(_) => FilePattern::parse(text)?,
+        };
+        let (files, mut parents) = (pattern.walk_within(dirs, FILES_MAX)?.files, BTreeSet::new());
         for file in &files {
-            let parent = file.name.rsplit_once('/')?.0;
+            let parent = file.name.rsplit_once('/').unwrap_or_default().0;
             let (count, names) = digest.groups.entry(blake3::hash(parent.as_bytes()).as_bytes()[0]).or_default();
             *count += 1;
             *names ^= short(blake3::hash(file.name.as_bytes()));
@@ -48,5 +74,18 @@ fn digest(dirs: &SharedDirs, text: &str) -> Option<ListingDigest> {
     let sources = String::from_iter(mounts.iter().map(|mount| &*mount.source));
     digest.mounts = short(blake3::hash(sources.as_bytes()));
     digest.is_network = mounts.iter().any(|mount| mount.is_network);
-    Some(digest)
+    Ok(digest)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_storage_failure_is_an_error() {
+        let list = |path: &str| try_listings(&SharedDirs::Any, vec![path.into()]);
+        // The first page is not mapped, so reading it fails with `EIO`.
+        assert!(list("/proc/self/mem").is_err());
+        assert!(list("/proc/self/missing/*").unwrap().is_empty());
+    }
 }

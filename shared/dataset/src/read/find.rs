@@ -5,7 +5,7 @@ use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing, WILDCARDS};
 use super::snapshot::{DatasetSnapshot, unfinished};
 use crate::dir::layout::{abort_marker, absolute};
 use crate::dir::{DatasetDir, DatasetVersion, Selection, WrittenTypes, back_off};
-use crate::error::DatasetError;
+use crate::error::{DatasetError, is_storage_failure};
 use crate::storage::SharedStorage;
 use quipu_node::files::{SharedDirs, revalidate};
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
@@ -48,20 +48,21 @@ fn metadata(path: &Path) -> io::Result<fs::Metadata> {
     })
 }
 
-/// Returns whether the argument `text` is `-`, a URL, an existing path, or a pattern that may match a file. Callers
-/// use this to tell an input from a formula.
+/// Returns whether the argument `text` is `-`, a URL, a path that may exist, or a pattern that may match a file.
+/// Callers use this to tell an input from a formula.
 pub fn names_files(text: &str) -> bool {
     // An unreadable directory may hold a match, but must not turn a formula such as `a*b/c` into a pattern.
     let ends_like_table =
         text.ends_with(['*', '/']) || text.split('.').skip(1).any(|end| format_of_extension(end).is_some());
+    let may_exist = |path: &Path| metadata(path).err().is_none_or(|error| is_storage_failure(&error));
     let matches = |pattern: FilePattern| match pattern.walk(1) {
         Ok(found) => !found.files.is_empty(),
-        Err(_) => ends_like_table && Path::new(".").join(pattern.dir).is_dir(),
+        Err(_) => ends_like_table && may_exist(&Path::new(".").join(pattern.dir)),
     };
     let is_pattern = text.contains(WILDCARDS) && text.contains(['.', '/']);
     text == "-"
         || is_url(text)
-        || metadata(text.as_ref()).is_ok()
+        || may_exist(text.as_ref())
         || (is_pattern && FilePattern::parse(text).is_ok_and(matches))
 }
 
@@ -186,7 +187,11 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
             InputFiles::Named(file) => {
                 // A file that the user names directly is read even if no manifest lists it. This call only records the
                 // version and column types of the file's dataset.
-                let _ = snapshot.manifests.has(&file.name);
+                if let Err(error) = snapshot.manifests.has(&file.name)
+                    && error.is_storage_failure()
+                {
+                    return Err(error);
+                }
                 files.push(file);
             }
             InputFiles::Listed(pattern, listing) => match snapshot.select(&pattern, listing)? {

@@ -16,6 +16,7 @@ use quipu_calc::table::dataset::{
 use quipu_calc::table::{ColumnRole, INFER_ROWS_MAX, Inferred, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
 use quipu_spec::dataset::{PartLocation, directory_of};
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
@@ -82,7 +83,7 @@ impl PartReader<'_> {
         inferred.warnings.splice(..0, warnings.map(|text| TableWarning { column: None, text }));
         self.remark_on_times(&parts, &mut inferred)?;
         self.warn_of_merged_keys(&parts, &mut inferred)?;
-        self.warn_of_types(&parts, &files, &columns, &mut inferred);
+        self.warn_of_types(&parts, &files, &columns, &mut inferred)?;
         self.warn_of_wide_keys(&parts, &mut inferred, &mut advisories);
         let has_null_key = (0..columns.len()).any(|index| files.iter().all(|(_, values)| values[index].is_none()));
         let has_other_schema =
@@ -207,14 +208,29 @@ impl PartReader<'_> {
     }
 
     /// Warns where the job's result depends on the common type of a column, or on the type of a partition column.
-    fn warn_of_types(&self, parts: &[ReadyPart], files: &[Valued], keys: &[PathColumn], table: &mut Inferred) {
+    fn warn_of_types(
+        &self,
+        parts: &[ReadyPart],
+        files: &[Valued],
+        keys: &[PathColumn],
+        table: &mut Inferred,
+    ) -> Result<(), DatasetError> {
         let (usage, types) = (&self.options.usage, self.options.types_text());
         table.warn_of_widened_floats(&usage.roles, &usage.comparisons, &types);
-        if let (Some(dropped), false) = (&usage.copies_all_but, usage.types_all) {
+        if let (Some(dropped), false) = (&usage.copies_all_but, usage.types_all)
+            && table.schema.format == TableFormat::Parquet
+        {
+            let failure = OnceCell::new();
             table.confirm_rounding(|name| {
-                let is_rounded = |ready| self.read_footer(ready, |file| Ok(file.has_long_ints(name))).unwrap_or(false);
+                let is_rounded = |ready: &ReadyPart| {
+                    self.read_footer(ready, |file| Ok(file.has_long_ints(name))).unwrap_or_else(|error| {
+                        failure.get_or_init(|| error.in_part(&ready.part.name));
+                        true
+                    })
+                };
                 !dropped.iter().any(|own| same_name(own, name)) && parts.iter().take(SEARCHED_FILES_MAX).any(is_rounded)
             });
+            failure.into_inner().map_or(Ok(()), Err)?;
         }
         for (index, PathColumn(key)) in keys.iter().enumerate().filter(|(_, key)| key.0.ty == ColumnType::String) {
             let is_declared = given_type(&types, &key.name).is_some()
@@ -226,19 +242,29 @@ impl PartReader<'_> {
                 table.warn_of_text_key(key, (&texts, &kept), &usage.roles, &usage.comparisons);
             }
         }
+        Ok(())
     }
 
     /// Warns of keys that are wide decimals and lose digits. Unless keys are known to merge, the result may be right.
     fn warn_of_wide_keys(&self, parts: &[ReadyPart], table: &mut Inferred, advisories: &mut Vec<String>) {
         let (usage, types) = (&self.options.usage, self.options.types_text());
-        for mut search in WideKeySearch::all(&table.schema, &usage.words, SEARCHED_ROWS_MAX) {
+        let searches = || WideKeySearch::all(&table.schema, &usage.words, SEARCHED_ROWS_MAX);
+        let count_failures = |search: &mut WideKeySearch| {
+            parts
+                .iter()
+                .take(SEARCHED_FILES_MAX)
+                .filter(|ready| self.read_footer(ready, |file| search.read(file)).is_err())
+                .count()
+        };
+        for (index, mut search) in searches().into_iter().enumerate() {
             let key @ TableColumn { name, variable, .. } = &search.key;
-            if usage.has(ColumnRole::Key, key) && usage.evaluates(variable, name) && given_type(&types, name).is_none()
-            {
-                for ready in parts.iter().take(SEARCHED_FILES_MAX) {
-                    // The job itself reports an unreadable file.
-                    let _ = self.read_footer(ready, |file| search.read(file));
-                }
+            let is_needed = usage.has(ColumnRole::Key, key)
+                && usage.evaluates(variable, name)
+                && given_type(&types, name).is_none();
+            if is_needed && count_failures(&mut search) > 0 {
+                // Search again, because the job itself reports only a file that stays unreadable.
+                search = searches().swap_remove(index);
+                count_failures(&mut search);
             }
             match search.warning() {
                 Some(text) if search.merges() => table.warnings.push(TableWarning { column: None, text }),

@@ -25,7 +25,7 @@ mod statistics;
 mod written;
 
 pub use dialect::{Dialect, Quote, TextEncoding};
-pub use digest::listings;
+pub use digest::{listings, try_listings};
 pub use find::names_files;
 pub use local::LocalTable;
 pub use options::{ReadOptions, TableUse, words_of};

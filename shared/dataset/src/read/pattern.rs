@@ -80,6 +80,11 @@ fn dataset_of(below: &str) -> Option<String> {
     Some(names().take(depth).flat_map(|name| [name, "/"]).collect())
 }
 
+/// Returns whether the start of a pattern ends within a list of alternatives.
+fn is_in_braces(start: &str) -> bool {
+    start.matches('{').count() > start.matches('}').count()
+}
+
 /// Selects files below a directory.
 #[derive(Clone)]
 pub(super) struct FilePattern {
@@ -137,8 +142,26 @@ impl FilePattern {
     /// Returns the pattern with a wildcard for each partition that it names, if it names any.
     pub(super) fn with_any_partition(&self) -> Option<Self> {
         let glob = self.glob.as_ref().map(|glob| glob.glob().glob()).filter(|glob| glob.contains('='))?;
-        let segments = Vec::from_iter(glob.split('/').map(|name| if name.contains('=') { "*" } else { name }));
-        Self::parse(&segments.join("/")).ok()
+        let (mut widened, mut rest) = (String::new(), glob);
+        while let Some((before, value)) = rest.split_once('=') {
+            widened.extend([before.trim_end_matches(|sign| !"/{,}".contains(sign)), "*"]);
+            // A value ends with its segment, or with the alternative that it is in.
+            let mut depth = 0;
+            rest = value.trim_start_matches(|sign| {
+                let is_end = depth == 0 && (sign == '/' || (",}".contains(sign) && is_in_braces(&widened)));
+                depth += i32::from("{[".contains(sign)) - i32::from("}]".contains(sign));
+                !is_end
+            });
+        }
+        Self::parse(&(widened + rest)).ok()
+    }
+
+    /// Returns false if the pattern certainly selects nothing in the relative directory `below`, which ends with a slash.
+    pub(super) fn may_enter(&self, below: &str) -> bool {
+        let segments = self.glob.iter().flat_map(|glob| glob.glob().glob().split('/'));
+        let start = segments.take(below.matches('/').count()).take_while(|segment| !segment.contains("**"));
+        let start = Self::parse(&Vec::from_iter(start).join("/")).ok().and_then(|start| start.glob);
+        start.is_none_or(|glob| below.match_indices('/').any(|(end, _)| glob.is_match(&below[..end])))
     }
 
     /// Returns whether the entry `below`, at `depth`, matches the pattern or may be a directory that contains a match.
@@ -249,6 +272,21 @@ impl FilePattern {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn widened_pattern_takes_other_partitions() {
+        for text in ["*/k=1/*.csv", "*/k={1,2}/*.csv", "*/{k=1,k=2}", "{d/k=1,e/k=[1,2]}/*.csv", "*/k=a,b", "**/k=1/*"]
+        {
+            assert!(FilePattern::parse(text).unwrap().with_any_partition().unwrap().takes("d/k=9/a.csv"), "{text}");
+        }
+    }
+
+    #[test]
+    fn pattern_enters_only_directories_that_match_its_start() {
+        let enters = |text| FilePattern::parse(text).unwrap().may_enter("v=1/d/");
+        assert_eq!(["t", "*", "**/e/*", "*/d/k=1/*", "{v=1/d/k=1,e}/*", "v=[12]/**"].map(enters), [true; 6]);
+        assert_eq!(["*.csv", "*/e/*", "v={2,3}/d/*", "v=[23]/**"].map(enters), [false; 4]);
+    }
 
     #[test]
     fn redundant_separators_after_a_wildcard_are_ignored() {

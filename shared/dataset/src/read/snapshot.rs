@@ -2,15 +2,17 @@
 //! may be in progress or interrupted, so the manifest decides which files are read.
 
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing};
-use crate::dir::layout::{absolute, dataset_dirs, enclosing_dirs, is_final_path, staged_path};
+use crate::dir::layout::{PRIVATE_DIR, absolute, dataset_dirs, enclosing_dirs, is_final_path, staged_path};
 use crate::dir::{CommittedFiles, DatasetDir, Selection, StoredFile};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
-use quipu_node::objects::ObjectError;
+use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{directory_of, run_of};
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 /// Filters file listings to the files that the datasets' manifests record as committed.
 pub(super) struct DatasetSnapshot<'s> {
@@ -28,6 +30,21 @@ fn is_inaccessible(error: &DatasetError) -> bool {
         }
         DatasetError::InvalidOptions { .. } => true,
         _ => false,
+    }
+}
+
+/// Returns whether `root` has staged files, or a local `_quipu/` that cannot be listed. A denial by an object store
+/// proves nothing, because stores also deny keys that do not exist.
+fn may_have_staged_files(root: &str, storage: &SharedStorage) -> bool {
+    match DatasetDir::for_reader(root, storage).list(Selection::Private) {
+        Ok(files) => files.iter().any(|file| file.path == staged_path(&file.path)),
+        Err(_) => {
+            !is_url(root)
+                && Path::new(root)
+                    .join(PRIVATE_DIR.trim_end_matches('/'))
+                    .symlink_metadata()
+                    .is_ok_and(|entry| entry.is_dir())
+        }
     }
 }
 
@@ -76,7 +93,7 @@ impl<'s> DatasetSnapshot<'s> {
         }
         let found: HashSet<&str> = kept.iter().filter_map(|file| file.name.strip_prefix(&pattern.dir)).collect();
         let mut located = Vec::new();
-        let widened = pattern.with_any_partition();
+        let widened = pattern.with_any_partition().unwrap_or_else(|| pattern.clone());
         for root in roots {
             let below = root.strip_prefix(&base).filter(|below| listing.datasets.contains(*below));
             let listed = match self.manifests.paths_in(&root) {
@@ -85,7 +102,10 @@ impl<'s> DatasetSnapshot<'s> {
                 Err(error) if is_inaccessible(&error) => {
                     match below {
                         Some(below) if pattern.is_dir() && pattern.takes(below) => return Err(error),
-                        Some(_) if !pattern.is_dir() => {
+                        Some(below) if !pattern.is_dir() && pattern.may_enter(below) => {
+                            self.advisories.push(format!("{error}; this dataset is skipped"));
+                        }
+                        None if may_have_staged_files(&root, self.storage) => {
                             self.advisories.push(format!("{error}; this dataset is skipped"));
                         }
                         _ => {}
@@ -94,17 +114,17 @@ impl<'s> DatasetSnapshot<'s> {
                 }
                 listed => listed?,
             };
-            // A job that finds a partition empty depends on that, as it does on the rows that it reads.
-            let is_searched = widened.as_ref().zip(below).is_some_and(|(widened, below)| {
-                listed.into_iter().flatten().any(|path| widened.takes(&format!("{below}{path}")))
-            });
             let missing = listed.into_iter().flatten().filter_map(|path| {
                 let whole = format!("{root}{path}");
                 let below = whole.strip_prefix(&base).filter(|below| !found.contains(below) && pattern.takes(below))?;
                 is_final_path(path).then(|| (path.clone(), format!("{}{below}", pattern.dir)))
             });
             let missing = Vec::from_iter(missing);
-            self.manifests.searched.extend(is_searched.then(|| root.clone()));
+            // A job that finds a partition empty depends on that, as it does on the rows that it reads.
+            if let Some(below) = below {
+                let may_enter = LazyCell::new(|| pattern.may_enter(below));
+                self.manifests.note_search(&root, |path| widened.takes(&format!("{below}{path}")) && *may_enter);
+            }
             let Some(files) = self.locate(&root, missing, pattern.is_dir() && root == base)? else {
                 return Ok(None);
             };

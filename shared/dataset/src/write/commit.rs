@@ -384,11 +384,21 @@ impl DatasetWriter {
         let cleanup = |error| DatasetError::Cleanup(Box::new(error));
         let (failures, latest) =
             self.dir.reconcile_replacing(&[], &Vec::from_iter(replaced.paths())).map_err(cleanup)?;
-        // Ignore failures for files in `_quipu/`, because those files do not affect what readers see. An append also
-        // ignores failures for the files of other runs.
+        // Ignore failures for files in `_quipu/`, because those files do not affect what readers see. An append only
+        // warns of failures for the files of other runs.
         let is_own = |path: &str| run_of(path).map(identity_of) == Some(identity_of(&self.run.id));
-        let matters = |path: &str| !path.starts_with(PRIVATE_DIR) && (self.mode.replaces_rows() || is_own(path));
-        failures.into_iter().find(|(path, _)| matters(path)).map_or(Ok(latest), |(_, error)| Err(cleanup(error)))
+        for (path, error) in failures.into_iter().filter(|(path, _)| !path.starts_with(PRIVATE_DIR)) {
+            if self.mode.replaces_rows() || is_own(&path) {
+                return Err(cleanup(error));
+            }
+            self.warnings.unfinished.get_or_init(|| {
+                format!(
+                    "{error}; the new rows are committed, but another run's commit could not be completed, so other \
+                     programs may read wrong rows; `quipu dataset clean` completes it"
+                )
+            });
+        }
+        Ok(latest)
     }
 }
 

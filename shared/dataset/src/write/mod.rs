@@ -44,7 +44,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The maximum size of the files that a client uploads while it encodes the next one.
 const UPLOADING_BYTES_MAX: u64 = 64 << 20;
@@ -91,15 +91,20 @@ fn empty_results(program: &JobProgram) -> Result<Vec<u8>, ReduceError> {
 
 /// Output that is written but not yet visible to readers. Dropping this value removes the output, which blocks the
 /// thread.
-pub struct PendingCommit(Box<dyn FnOnce() -> Result<(), DatasetError> + Send>);
+pub struct PendingCommit(Box<dyn FnOnce() -> Result<Option<String>, DatasetError> + Send>);
 
 impl PendingCommit {
-    fn new(commit: impl FnOnce() -> Result<(), DatasetError> + Send + 'static) -> Self {
+    fn new(commit: impl FnOnce() -> Result<Option<String>, DatasetError> + Send + 'static) -> Self {
         Self(Box::new(commit))
     }
 
     /// Makes the output visible atomically. This method blocks.
     pub fn commit(self) -> Result<(), DatasetError> {
+        self.commit_with_advisory().map(drop)
+    }
+
+    /// Like [`Self::commit`]. Returns a warning if the interrupted commit of another run could not be completed.
+    pub fn commit_with_advisory(self) -> Result<Option<String>, DatasetError> {
         (self.0)()
     }
 }
@@ -212,7 +217,9 @@ impl OutputTarget {
     pub fn stage_object(self, bytes: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         let url = self.location;
         let staged = self.stores.stage(&url, bytes).map_err(|error| DatasetError::write(&url, error))?;
-        Ok(PendingCommit::new(move || staged.finish().map_err(|error| DatasetError::object(&url, error))))
+        Ok(PendingCommit::new(move || {
+            staged.finish().map(|()| None).map_err(|error| DatasetError::object(&url, error))
+        }))
     }
 
     /// Begins a run that writes the results of `spec` into the directory. `codec` applies to Parquet, and defaults to
@@ -242,6 +249,8 @@ struct RunWarnings {
     suspect: Vec<String>,
     advisories: Vec<String>,
     precision: Option<PrecisionCheck>,
+    /// Set after the commit, if a file of another run could not be published or removed.
+    unfinished: OnceLock<String>,
 }
 
 /// Writes one run of a dataset. Dropping it before the commit removes its files.
@@ -353,11 +362,11 @@ impl DatasetWriter {
         if self.options.direct {
             let mut file_list = Vec::new();
             results.read_to_end(&mut file_list).map_err(|error| DatasetError::data(error.to_string()))?;
-            return Ok(PendingCommit::new(move || self.confirm_direct(&file_list)));
+            return Ok(PendingCommit::new(move || self.confirm_direct(&file_list).map(|()| None)));
         }
         if !self.is_repeat {
             let Err(error) = self.write_results(results) else {
-                return Ok(PendingCommit::new(move || self.commit().map(drop)));
+                return Ok(PendingCommit::new(move || self.commit().map(|_| self.warnings.unfinished.take())));
             };
             // Ignore the error if a concurrent run with the same idempotency key has committed, because that commit
             // removes the files that this run is writing.
@@ -368,7 +377,7 @@ impl DatasetWriter {
         io::copy(results, &mut io::sink()).map_err(|error| DatasetError::data(error.to_string()))?;
         // A repeated run adds no files but still publishes, because the earlier run with the same idempotency key may
         // have been killed before it published its files.
-        Ok(PendingCommit::new(move || self.publish(&Manifest::default()).map(drop)))
+        Ok(PendingCommit::new(move || self.publish(&Manifest::default()).map(|_| self.warnings.unfinished.take())))
     }
 
     fn write_results(&mut self, results: &mut dyn Read) -> Result<(), DatasetError> {

@@ -59,21 +59,27 @@ pub(super) struct NearbyData {
     pub(super) visible: Vec<StoredFile>,
 }
 
+fn starts_with_partition(path: &str) -> bool {
+    path.split('/').next().is_some_and(|name| name.contains('='))
+}
+
 /// Returns the innermost dataset above `dir` whose readers would also read `dir`.
-fn dataset_above(dir: &DatasetDir) -> Option<OuterDataset> {
+fn dataset_above(dir: &DatasetDir) -> Result<Option<OuterDataset>, DatasetError> {
     let visible = Vec::from_iter(dir.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden)));
     let read = |(outer, path): &(DatasetDir, String)| {
         let manifest = match outer.manifest() {
             Ok(seen) if seen.manifest.has_dataset() => seen.manifest,
             // A damaged or oversized manifest still marks a dataset.
             Err(DatasetError::InvalidData { .. }) => Manifest::default(),
+            // The directory may be a partition of this dataset, in which no run may write.
+            Err(error) if error.is_storage_failure() && starts_with_partition(path) => return Some(Err(error)),
             // Ignore other errors, because the user may have no access to the parent directories.
             _ => return None,
         };
-        Some(OuterDataset { root: outer.root.clone(), path: path.clone(), manifest })
+        Some(Ok(OuterDataset { root: outer.root.clone(), path: path.clone(), manifest }))
     };
     let at_once = if is_url(&dir.root) { MANIFESTS_AT_ONCE } else { 1 };
-    visible.chunks(at_once).find_map(|some| in_parallel(some, at_once, read).into_iter().flatten().next())
+    visible.chunks(at_once).find_map(|some| in_parallel(some, at_once, read).into_iter().flatten().next()).transpose()
 }
 
 /// Returns a warning if the local output file `path` is inside a dataset, whose readers would then read the file too.
@@ -82,7 +88,7 @@ pub fn output_file_warning(path: &str) -> Option<String> {
     if !is_table(&path[directory_of(path).len()..]) {
         return None;
     }
-    let outer = dataset_above(&DatasetDir::for_user(&format!("{path}/"), &Arc::default()))?;
+    let outer = dataset_above(&DatasetDir::for_user(&format!("{path}/"), &Arc::default())).ok()??;
     Some(format!(
         "{path} is inside the dataset in {}, whose readers would get its rows too; write to a file outside it, or add \
          the rows to that dataset with --append",
@@ -94,11 +100,11 @@ impl DatasetWriter {
     /// Reads what [`Self::check_overlap`] needs from the storage.
     pub(super) fn nearby_data(&self) -> Result<NearbyData, DatasetError> {
         if !self.lists_other_files {
-            return Ok(NearbyData { outer: dataset_above(&self.dir), visible: Vec::new() });
+            return Ok(NearbyData { outer: dataset_above(&self.dir)?, visible: Vec::new() });
         }
         let list = || self.dir.list_data(Selection::Visible, &self.splitter.partition_by);
         let (outer, visible) = self.dir.run_both(|| dataset_above(&self.dir), list);
-        Ok(NearbyData { outer, visible: visible? })
+        Ok(NearbyData { outer: outer?, visible: visible? })
     }
 
     /// Checks for other tables that overlap the run's directory. Fails if readers would get wrong rows after the
@@ -128,6 +134,8 @@ impl DatasetWriter {
         let is_used = |file: &StoredFile| file.path == MANIFEST || file.run().is_some();
         self.dir.list(Selection::Private).is_ok_and(|files| !files.iter().any(is_used))
             && dataset_above(&self.dir)
+                .ok()
+                .flatten()
                 .is_some_and(|outer| self.refuses(&self.overlap_with(&outer, &Manifest::default())))
     }
 
@@ -135,8 +143,7 @@ impl DatasetWriter {
         let OuterDataset { path, manifest, .. } = outer;
         let (root, key) = (&self.dir.root, partition_key(path));
         let has_rows_here = manifest.paths().any(|file| partition_key(directory_of(file)).starts_with(&key));
-        let is_partition = path.split('/').next().is_some_and(|name| name.contains('='));
-        if has_rows_here || (is_partition && !own.has_dataset()) {
+        if has_rows_here || (starts_with_partition(path) && !own.has_dataset()) {
             return Overlap {
                 severity: Severity::Error,
                 message: format!("{root} is a partition of the dataset in {}", outer.root),

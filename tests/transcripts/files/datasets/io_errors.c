@@ -1,5 +1,6 @@
-// A library for LD_PRELOAD. FAULT="CALL PATTERN SKIP COUNT" makes CALL fail for the absolute paths that match PATTERN:
-// COUNT times, after SKIP such calls have succeeded. `opendir` fails with ESTALE; `read` and `fsync` fail with EIO.
+// A library for LD_PRELOAD. FAULT="CALL PATTERN SKIP COUNT" makes CALL fail for the paths that match PATTERN:
+// COUNT times, after SKIP such calls have succeeded. `opendir` fails with ESTALE, and the other calls with EIO. The
+// CALL `exit` ends the process at an `fsync`, without any cleanup.
 
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -10,6 +11,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
@@ -34,7 +36,24 @@ static int fails_on(const char *call, int descriptor) {
 
 DIR *opendir(const char *path) { return fails("opendir", path, ESTALE) ? NULL : REAL(opendir)(path); }
 
-int fsync(int descriptor) { return fails_on("fsync", descriptor) ? -1 : REAL(fsync)(descriptor); }
+char *realpath(const char *path, char *resolved) {
+    return fails("realpath", path, EIO) ? NULL : REAL(realpath)(path, resolved);
+}
+
+int statx(int directory, const char *path, int flags, unsigned mask, struct statx *found) {
+    // Rust tests for this call with a null path.
+    const char *volatile given = path;
+    return given && fails("statx", path, EIO) ? -1 : REAL(statx)(directory, path, flags, mask, found);
+}
+
+int fsync(int descriptor) {
+    if (fails_on("exit", descriptor)) _exit(137);
+    return fails_on("fsync", descriptor) ? -1 : REAL(fsync)(descriptor);
+}
+
+ssize_t pread64(int descriptor, void *buffer, size_t bytes, off64_t offset) {
+    return fails_on("pread", descriptor) ? -1 : REAL(pread64)(descriptor, buffer, bytes, offset);
+}
 
 ssize_t read(int descriptor, void *buffer, size_t bytes) {
     return fails_on("read", descriptor) ? -1 : REAL(read)(descriptor, buffer, bytes);
