@@ -8,9 +8,9 @@ use quipu_calc::table::TableFile;
 use quipu_calc::totals::TotalsPass;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::JobId;
-use quipu_spec::job::{JobKind, JobSpec};
+use quipu_spec::job::{FileVersion, JobKind, JobSpec};
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Returns `spec` with its totals bound, once the jobs that compute them have ended.
 pub async fn bind_totals(service: &dyn JobService, mut spec: JobSpec) -> Result<JobSpec, ServiceError> {
@@ -32,7 +32,7 @@ pub async fn bind_totals_with<E: From<ServiceError>, F: Future<Output = Result<(
     mut run: impl FnMut(JobSpec) -> F,
 ) -> Result<(), E> {
     while let Some(pass) = TotalsPass::next(spec, limits).map_err(ServiceError::from)? {
-        pin_local_files(spec);
+        pin_local_files(spec).await;
         let (job, output) = run(pass.job.clone()).await?;
         pin_files_of(service, job, spec).await?;
         pass.bind(spec, &output, limits).map_err(ServiceError::from)?;
@@ -42,14 +42,30 @@ pub async fn bind_totals_with<E: From<ServiceError>, F: Future<Output = Result<(
 
 /// Pins each shared file that has no version to the version that this process sees. Call this before the job that
 /// computes a total, because an embedded master cannot report afterwards which versions that job has read.
-pub(super) fn pin_local_files(spec: &mut JobSpec) {
+pub(super) async fn pin_local_files(spec: &mut JobSpec) {
     let JobKind::Map { input, .. } = &mut spec.kind else { return };
-    for (path, version) in input.shared_files_mut() {
-        if version.is_none() && Path::new(path).is_file() {
-            let file = File::open(path).ok().and_then(|file| TableFile::new(String::new(), file, None).ok());
-            *version = file.map(|file| file.version());
-        }
+    let mut files = input.shared_files_mut();
+    files.retain(|(_, version)| version.is_none());
+    if files.is_empty() {
+        return;
     }
+    let paths = Vec::from_iter(files.iter().map(|(path, _)| PathBuf::from(path)));
+    let read = move || Vec::from_iter(paths.iter().map(|path| local_version(path)));
+    // A master runs workbooks too, and a hung mount must not block the threads of its runtime.
+    let versions = match tokio::runtime::Handle::try_current() {
+        Ok(runtime) => runtime.spawn_blocking(read).await.unwrap_or_default(),
+        Err(_) => read(),
+    };
+    for ((_, version), current) in files.into_iter().zip(versions) {
+        *version = current;
+    }
+}
+
+fn local_version(path: &Path) -> Option<FileVersion> {
+    if !path.is_file() {
+        return None;
+    }
+    Some(TableFile::new(String::new(), File::open(path).ok()?, None).ok()?.version())
 }
 
 /// Pins the shared files of `spec` to the versions that the job `total` has read, if the master has kept its spec.

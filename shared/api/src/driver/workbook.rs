@@ -115,7 +115,7 @@ impl WorkbookRun {
             // The planner creates a pass only if another pass reads it or its result is requested.
             let output = if pass.is_read {
                 key_totals.remember(pass, &spec);
-                pin_local_files(&mut spec);
+                pin_local_files(&mut spec).await;
                 let (job, bytes, collected) = runner.collect(pass, spec.clone()).await?;
                 if !std::mem::replace(&mut is_pinned, true) {
                     // Pin the file versions that this pass has read, so that the master refuses a later pass if a
