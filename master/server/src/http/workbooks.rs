@@ -112,6 +112,17 @@ pub(super) async fn run(
     Ok(permit.hold(events.boxed(), stopped(&api.stop), |error| error).boxed())
 }
 
+/// Rewords the error for a reused key. The key of a pass is compared by its job, which names the files that were found,
+/// so an identical request can conflict too.
+fn explain_conflict(error: ServiceError) -> ServiceError {
+    if error.known_code() != Some(Code::IdempotencyKeyReused) {
+        return error;
+    }
+    let message = "the run with this idempotency key cannot be resumed, because the request or the files that it reads \
+                   have changed; choose a new key to run the workbook on the current files";
+    ServiceError { message: message.into(), ..error }
+}
+
 /// Runs the passes of one request, and reports their jobs as events.
 struct ReportedPasses {
     api: Arc<Api>,
@@ -137,7 +148,7 @@ impl ReportedPasses {
         let service = &self.api.service;
         let idempotency_key = self.key.as_ref().map(|key| format!("{key}-{suffix}"));
         let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: self.caller.token };
-        let mut job = service.submit(request).await?;
+        let mut job = service.submit(request).await.map_err(explain_conflict)?;
         let mut views = service.watch(job.id).await?;
         while let Some(mut view) = views.next().await {
             view.warnings = std::mem::take(&mut job.warnings);
