@@ -9,6 +9,7 @@ use quipu_dataset::SharedStorage;
 use quipu_dataset::encode::ClientSpace;
 use quipu_master_core::dispatcher::{DispatcherHandle, WorkerConnection};
 use quipu_master_core::jobs::admission::Admission;
+use quipu_master_core::jobs::entry::JobPin;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs, LocalMasterError};
 use quipu_master_core::service::MasterService;
 use quipu_master_store::StoreError;
@@ -32,7 +33,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Maximum number of finished jobs that an embedded cluster keeps.
+/// Maximum number of finished jobs that an embedded cluster keeps, apart from those that are still in use.
 const JOBS_KEPT_MAX: usize = 1000;
 
 /// Returns `limits.formula.lookup_bytes_max` for an embedded cluster: a quarter of this machine's memory, and at least
@@ -113,6 +114,10 @@ impl Embedded {
     #[doc(hidden)]
     pub fn parts(&self) -> Arc<dyn parts::JobService> {
         Arc::clone(&self.service) as Arc<dyn parts::JobService>
+    }
+
+    pub(crate) fn pin(&self, job: JobId) -> JobPin {
+        self.service.jobs.pin(job)
     }
 
     pub(crate) fn worker_budget(&self) -> Arc<ByteBudget> {

@@ -9,5 +9,6 @@ pub mod pool;
 mod rate;
 pub mod sessions;
 pub mod shares;
+pub mod storage_calls;
 pub mod tokens;
 pub mod webhook_hosts;

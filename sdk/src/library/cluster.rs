@@ -14,6 +14,7 @@ use quipu_api::service::{self as parts, JobView, ServiceError, SubmitRequest};
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::render::EvalOutcome;
+use quipu_master_core::jobs::entry::JobPin;
 use quipu_node::config::{Config, LimitsConfig, WorkerConfig};
 use quipu_plan::JobTables;
 use quipu_spec::access::Caller;
@@ -116,7 +117,8 @@ impl Cluster {
             token: None,
         };
         let JobView { id, warnings, .. } = self.service.submit(request).await?;
-        Ok(Running { id, warnings, service: Arc::clone(&self.parts), _tables: None })
+        let pin = self.embedded.as_ref().map(|embedded| embedded.pin(id));
+        Ok(Running { id, warnings, service: Arc::clone(&self.parts), _tables: None, _pin: pin })
     }
 
     /// Runs a job to completion, and keeps its whole output in memory.
@@ -151,6 +153,8 @@ pub struct Running {
     service: Arc<dyn parts::JobService>,
     /// Keeps the temporary copies of the job's tables alive.
     _tables: Option<Box<JobTables>>,
+    /// Keeps the job in an embedded cluster, however many later jobs end.
+    _pin: Option<JobPin>,
 }
 
 impl Running {

@@ -201,3 +201,27 @@ async fn formulas_give_the_same_values_in_a_job_as_synchronously() {
         assert_eq!(values, vec![Some(Ok(Scalar::Int(3))); count]);
     }
 }
+
+#[tokio::test]
+async fn job_is_kept_as_long_as_its_handle() {
+    let cluster = Cluster::embedded(1).await.unwrap();
+    let until_forgotten = async |job| {
+        let forgotten = async {
+            while cluster.parts().job(job).await.is_ok() {
+                cluster.run(sums(1)).await.unwrap();
+            }
+        };
+        tokio::time::timeout(std::time::Duration::from_secs(120), forgotten).await.unwrap();
+    };
+    let unread = cluster.submit(sums(1)).await.unwrap();
+    let read = cluster.submit(sums(1)).await.unwrap();
+    let output = read.output().await.unwrap();
+    let dropped = cluster.submit(sums(1)).await.unwrap();
+    dropped.output().await.unwrap();
+    let job = dropped.id();
+    drop(dropped);
+    until_forgotten(job).await;
+    assert!(read.view().await.is_ok());
+    assert_eq!(unread.output().await.unwrap().text(), output.text());
+    cluster.stop().await;
+}

@@ -11,6 +11,7 @@ use quipu_api::calendar::CronPattern;
 use quipu_api::service::{ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
 use quipu_master_input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
+use quipu_master_store::apply::Changes;
 use quipu_master_store::command::{Command, CommandOutcome, LeftOut};
 use quipu_master_store::index::Opener;
 use quipu_master_store::reads::Reads;
@@ -36,6 +37,8 @@ pub(super) struct Housekeeping {
     is_running: bool,
     /// The next [`DispatcherMessage::Tick`], and when it is due.
     timer: Option<(Instant, AbortHandle)>,
+    /// The Unix time up to which the last round found all overdue jobs.
+    deadlines_checked_ms: u64,
     swept_at: Option<Instant>,
     results_swept: bool,
     schedules_read: bool,
@@ -53,6 +56,14 @@ struct Recurring {
 }
 
 impl Recurring {
+    /// Returns whether submitting a run would block on a hung mount. Only a frozen run opens its files at that time.
+    fn would_block(&self, args: &DispatcherArgs) -> bool {
+        let job = &self.spec.job;
+        let probed = args.opener.storage_name([job]).zip(args.opener.mount_probe(job));
+        job.sources.is_none()
+            && probed.is_some_and(|(storage, probe)| !args.jobs.storage_calls.responds(storage, probe))
+    }
+
     fn figures(&self) -> ScheduleFigures {
         ScheduleFigures {
             schedule: self.id,
@@ -104,8 +115,13 @@ impl DueRuns {
             let mut decision = decide(&schedule.pattern, decided_ms, &rules, !unfinished.is_empty(), now_ms);
             if !matches!(decision, ScheduleDecision::Wait(_)) {
                 changing.insert(schedule.id);
+                let retry = ScheduleDecision::Wait(Some(now_ms + PERIOD_MAX.as_millis() as u64));
                 if schedule.spec.after.iter().any(|earlier| changing.contains(earlier)) {
-                    decision = ScheduleDecision::Wait(Some(now_ms));
+                    // If the batch has commands, the next round follows it at once.
+                    decision = retry;
+                } else if matches!(decision, ScheduleDecision::Run { .. }) && schedule.would_block(args) {
+                    tracing::warn!(schedule_id = %schedule.id, "run of a schedule waits for the mount of its table");
+                    decision = retry;
                 }
             }
             match decision {
@@ -168,6 +184,7 @@ impl Housekeeping {
         }
         let now_ms = unix_ms();
         let overdue = ctx.args.jobs.index(|index| index.overdue(now_ms, BATCH_MAX));
+        self.deadlines_checked_ms = if overdue.len() < BATCH_MAX { now_ms } else { 0 };
         // A restarted dispatcher has no schedules cached, so it reads them even if they have not changed.
         let is_cached = std::mem::replace(&mut self.schedules_read, true);
         let changed = ctx.args.jobs.take_schedules_changed() || !is_cached;
@@ -185,7 +202,11 @@ impl Housekeeping {
                         schedules = Arc::new(records.into_iter().filter_map(recurring).collect());
                         args.jobs.set_schedule_figures(schedules.iter().map(Recurring::figures).collect());
                     }
-                    Err(error) => tracing::error!(error = %error, "read the schedules"),
+                    Err(error) => {
+                        tracing::error!(error = %error, "read the schedules");
+                        // The next round reads them again.
+                        args.jobs.apply(&Changes { schedules: true, ..Changes::default() });
+                    }
                 }
             }
             let runs = if is_due {
@@ -217,7 +238,7 @@ impl Housekeeping {
         let now_ms = unix_ms();
         let kept_max = ctx.args.jobs_kept_max;
         let due = ctx.args.jobs.index(|index| index.due(now_ms, BATCH_MAX));
-        let outdated = ctx.args.jobs.index(|index| index.outdated(now_ms, kept_max, BATCH_MAX));
+        let outdated = ctx.args.jobs.outdated(now_ms, kept_max, BATCH_MAX);
         let more = !schedule_commands.is_empty() || due.len() == BATCH_MAX || outdated.len() == BATCH_MAX;
         let mut commands: Vec<Command> = due.iter().map(|&job| Command::Release { job }).collect();
         commands.extend(outdated.iter().map(|&job| Command::Forget { job }));
@@ -297,7 +318,7 @@ impl Housekeeping {
     /// keep it from firing.
     pub(super) fn watch_clock(&mut self, ctx: &Context) {
         let now_ms = unix_ms();
-        let due_ms = ctx.args.jobs.index(|index| index.next_due_ms());
+        let due_ms = ctx.args.jobs.index(|index| index.next_due_ms(self.deadlines_checked_ms));
         let due_ms = due_ms.into_iter().chain(self.schedule_due_ms).min();
         let wait = due_ms.map_or(PERIOD_MAX, |at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms).max(1)));
         let wait = wait.min(PERIOD_MAX);

@@ -295,7 +295,7 @@ impl Actor for Dispatcher {
             DispatcherMessage::HousekeepingFailed(error) => state.housekeeping_failed(&error),
             DispatcherMessage::TunablesChanged => state.follow_tunables(),
             DispatcherMessage::JobsChanged => state.jobs_changed(),
-            DispatcherMessage::Tick => state.begin_housekeeping(),
+            DispatcherMessage::Tick => state.tick(),
             DispatcherMessage::Explain(job, reply) => {
                 // The send fails only if the caller no longer waits.
                 let _ = reply.send(state.explain(job));

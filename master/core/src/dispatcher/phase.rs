@@ -21,8 +21,8 @@
 //! Three kinds of state are independent of the phase:
 //! - [`TrackedJob`] has the state that spans several phases of an active job.
 //! - Compactions and checkpoints run in the background in any phase; [`super::merging`] tracks them.
-//! - A queued job stays in the queue until its end is durable, so its turn can come while it is `Concluding`. That
-//!   opening is part of the [`PendingEnd`].
+//! - An opening cannot be interrupted, and a queued job stays in the queue until its end is durable. So a job can be
+//!   opened while it is `Concluding`. That opening is part of the [`PendingEnd`].
 
 use super::job_end::JobEnd;
 use quipu_api::service::ServiceError;
@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 /// What the dispatcher is doing with a job.
 pub(super) enum JobPhase {
     /// The job's entry is being built from its stored state.
-    Opening(Opening),
+    Opening,
     /// The job is in the scheduler. A job also passes briefly through this phase when it moves between two other
     /// phases.
     Running,
@@ -52,13 +52,6 @@ pub(super) enum JobPhase {
     Concluding(Box<PendingEnd>),
 }
 
-/// The state of a job that is being opened.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Opening {
-    /// Whether the job was cancelled after the opening began.
-    is_cancelled: bool,
-}
-
 /// A job's outcome while it is being written to the store.
 pub(super) struct PendingEnd {
     pub job_end: JobEnd,
@@ -66,7 +59,7 @@ pub(super) struct PendingEnd {
     pub is_cancelled: bool,
     /// A permit held for a large result, so that such results do not accumulate in the store's queue.
     pub permit: Option<NamespacePermit>,
-    opening: Option<Opening>,
+    is_opening: bool,
 }
 
 /// A job's wait for disk space. It is kept after [`JobPhase::Held`] until a shard is recorded, so that a job still
@@ -93,18 +86,18 @@ impl TrackedJob {
     }
 
     fn is_served(&self) -> bool {
-        !matches!(self.phase, JobPhase::Opening(_) | JobPhase::Concluding(_))
+        !matches!(self.phase, JobPhase::Opening | JobPhase::Concluding(_))
     }
 
     fn awaits_cancellation(&self) -> bool {
         matches!(self.phase, JobPhase::AwaitingRecords(JobOutcome::Cancelled))
     }
 
-    fn opening(&self) -> Option<Opening> {
+    fn is_opening(&self) -> bool {
         match &self.phase {
-            JobPhase::Opening(opening) => Some(*opening),
-            JobPhase::Concluding(conclusion) => conclusion.opening,
-            _ => None,
+            JobPhase::Opening => true,
+            JobPhase::Concluding(conclusion) => conclusion.is_opening,
+            _ => false,
         }
     }
 
@@ -176,25 +169,24 @@ impl JobPhases {
 impl JobPhases {
     pub(super) fn begin_opening(&mut self, job: JobId) {
         match self.phase_mut(job) {
-            None => self.insert(job, JobPhase::Opening(Opening::default())),
-            Some(JobPhase::Concluding(conclusion)) if conclusion.opening.is_none() => {
-                conclusion.opening = Some(Opening::default());
-            }
+            None => self.insert(job, JobPhase::Opening),
+            Some(JobPhase::Concluding(conclusion)) if !conclusion.is_opening => conclusion.is_opening = true,
             Some(_) => return,
         }
         self.openings += 1;
     }
 
-    /// Marks a job as no longer being opened. Returns true if the job was cancelled meanwhile.
-    pub(super) fn end_opening(&mut self, job: JobId) -> bool {
-        let Some(opening) = self.jobs.get(&job).and_then(TrackedJob::opening) else { return false };
+    /// Marks a job as no longer being opened.
+    pub(super) fn end_opening(&mut self, job: JobId) {
+        if !self.jobs.get(&job).is_some_and(TrackedJob::is_opening) {
+            return;
+        }
         if let Some(JobPhase::Concluding(conclusion)) = self.phase_mut(job) {
-            conclusion.opening = None;
+            conclusion.is_opening = false;
         } else {
             self.jobs.remove(&job);
         }
         self.openings -= 1;
-        opening.is_cancelled
     }
 
     /// Moves a job to [`JobPhase::Running`] after it was opened, or taken over from the previous dispatcher.
@@ -256,9 +248,9 @@ impl JobPhases {
 
     /// Moves a job to [`JobPhase::Concluding`], and drops the state that was tracked while it was active.
     pub(super) fn conclude(&mut self, job: JobId, job_end: JobEnd) {
-        let opening = self.jobs.get(&job).and_then(TrackedJob::opening);
+        let is_opening = self.jobs.get(&job).is_some_and(TrackedJob::is_opening);
         let is_cancelled = self.jobs.get(&job).is_some_and(TrackedJob::awaits_cancellation);
-        let conclusion = PendingEnd { job_end, is_cancelled, permit: None, opening };
+        let conclusion = PendingEnd { job_end, is_cancelled, permit: None, is_opening };
         self.insert(job, JobPhase::Concluding(Box::new(conclusion)));
     }
 
@@ -269,8 +261,8 @@ impl JobPhases {
             return None;
         }
         let JobPhase::Concluding(conclusion) = self.jobs.remove(&job)?.phase else { return None };
-        if let Some(opening) = conclusion.opening {
-            self.insert(job, JobPhase::Opening(opening));
+        if conclusion.is_opening {
+            self.insert(job, JobPhase::Opening);
         }
         Some(*conclusion)
     }
@@ -297,16 +289,11 @@ impl JobPhases {
 
 /// Methods that update a job without changing its phase.
 impl JobPhases {
-    /// Defers a cancellation while the job is opening, awaiting records or concluding. Returns false in any other
-    /// phase.
+    /// Defers a cancellation while the job is awaiting records or concluding. Returns false in any other phase.
     pub(super) fn defer_cancellation(&mut self, job: JobId) -> bool {
         match self.phase_mut(job) {
-            Some(JobPhase::Opening(opening)) => opening.is_cancelled = true,
             Some(JobPhase::AwaitingRecords(outcome)) => *outcome = JobOutcome::Cancelled,
-            Some(JobPhase::Concluding(conclusion)) => match &mut conclusion.opening {
-                Some(opening) => opening.is_cancelled = true,
-                None => conclusion.is_cancelled = true,
-            },
+            Some(JobPhase::Concluding(conclusion)) => conclusion.is_cancelled = true,
             _ => return false,
         }
         true

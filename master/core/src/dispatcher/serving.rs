@@ -4,10 +4,11 @@
 use super::phase::JobPhases;
 use super::{Context, DispatcherMessage};
 use crate::jobs::admission::AdmittedJob;
-use crate::jobs::entry::JobEntry;
+use crate::jobs::entry::{JobEntry, JobTable};
 use crate::jobs::opening::JobOpener;
 use crate::jobs::sizing::{NARROWED_ROWS_FACTOR, SHARD_BYTES_TARGET};
 use quipu_api::service::{Code, JobState, ServiceError};
+use quipu_master_access::storage_calls::StorageName;
 use quipu_master_stages::partials::Recorded;
 use quipu_master_store::StoreError;
 use quipu_master_store::reads::Reads;
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// The number of jobs that are opened at a time, apart from those whose storage is slow.
 const OPENING_MAX: usize = 16;
 /// The delays before reopening a job: after other masters were unavailable, and after its groups lacked disk space.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
@@ -34,8 +36,16 @@ const LONG_ROWS_FACTOR: u64 = 4;
 /// The maximum total bytes of the `RESULT_WINDOW_SHARDS` shards when rows are long.
 const LONG_ROWS_BYTES_MAX: u64 = 128 * 1024 * 1024;
 
-/// The entry of an opened job, or `None` if the job must first wait for its column totals to be computed.
-pub(crate) type OpenOutcome = Result<Option<Arc<JobEntry>>, ServiceError>;
+/// How far a job that left the queue has come.
+pub(crate) enum OpenedJob {
+    Ready(Arc<JobEntry>),
+    /// The job must first wait for its column totals to be computed.
+    AwaitsTotals,
+    /// The job was not opened, because its storage is stalled.
+    Stalled(StorageName),
+}
+
+pub(crate) type OpenOutcome = Result<OpenedJob, ServiceError>;
 
 /// Opens jobs as they leave the queue.
 #[derive(Default)]
@@ -52,6 +62,7 @@ pub(super) struct JobToOpen {
     admitted: Option<AdmittedJob>,
     epoch: Epoch,
     opener: JobOpener,
+    jobs: Arc<JobTable>,
 }
 
 impl JobToOpen {
@@ -59,12 +70,28 @@ impl JobToOpen {
         self.job
     }
 
-    /// Opens the job. Blocks on the disk.
+    /// Opens the job. Blocks on the disk and on shared storage. The job may end meanwhile; the store then refuses its plan.
     fn run(self) -> OpenOutcome {
-        let Self { job, admitted, epoch, opener } = self;
+        let Self { job, admitted, epoch, opener, jobs } = self;
         opener.run_lost_again(job, epoch)?;
-        let admitted = if admitted.is_some() { admitted } else { opener.plan(job, epoch)? };
-        admitted.map(|admitted| opener.open(job, admitted).map(Arc::new)).transpose()
+        let spec = match &admitted {
+            Some(admitted) => Arc::clone(&admitted.spec),
+            None => Arc::new(opener.spec(job)?),
+        };
+        let _permit = match opener.storage_name([&*spec]) {
+            Some(storage) if jobs.storage_calls.is_stalled(&storage) => return Ok(OpenedJob::Stalled(storage)),
+            storage => storage.map(|storage| jobs.storage_calls.begin_opening(epoch, job, storage)),
+        };
+        let probe = opener.mount_probe(&spec);
+        let admitted =
+            if admitted.is_some() { admitted } else { opener.plan(job, Arc::unwrap_or_clone(spec), epoch)? };
+        let Some(admitted) = admitted else { return Ok(OpenedJob::AwaitsTotals) };
+        let entry = opener.open(job, admitted)?;
+        // Wait for a hung mount here, under the permit. In `index_rows`, every active job would block a thread.
+        if let Some(probe) = probe {
+            probe();
+        }
+        Ok(OpenedJob::Ready(Arc::new(entry)))
     }
 
     /// Opens the job on a blocking thread.
@@ -107,32 +134,44 @@ impl Serving {
 
     /// Returns the next job to open, unless the limit on openings or active jobs is reached.
     pub(super) fn next(&mut self, ctx: &Context, phases: &mut JobPhases) -> Option<JobToOpen> {
-        if phases.openings() >= OPENING_MAX {
+        if phases.openings() >= OPENING_MAX + ctx.args.jobs.storage_calls.slow_openings(ctx.epoch).len() {
             return None;
         }
         let job = ctx.args.jobs.activate_next(ctx.args.jobs_active_max)?;
         phases.begin_opening(job);
         let admitted = ctx.args.jobs.take_admitted(job).map(|admitted| *admitted);
-        Some(JobToOpen { job, admitted, epoch: ctx.epoch, opener: ctx.args.opener.clone() })
+        Some(JobToOpen {
+            job,
+            admitted,
+            epoch: ctx.epoch,
+            opener: ctx.args.opener.clone(),
+            jobs: Arc::clone(&ctx.args.jobs),
+        })
     }
 
     /// Opens jobs until a limit is reached. Each outcome arrives as [`DispatcherMessage::Opened`].
     pub(super) fn open_next(&mut self, ctx: &Context, phases: &mut JobPhases) {
+        let jobs = &ctx.args.jobs;
+        jobs.index(|index| index.unpark(OPENING_MAX, |storage| jobs.storage_calls.is_stalled(storage)));
         while let Some(open) = self.next(ctx, phases) {
             let job = open.job;
             if ctx.store().is_durable() {
-                let dispatcher = ctx.myself.clone();
-                tasks::spawn(async move {
-                    let opened = open.opened().await;
-                    // If the dispatcher has stopped, its successor finds the job queued.
-                    let _ = dispatcher.cast(DispatcherMessage::Opened(job, opened));
-                });
+                report_opening(ctx, job, open.opened());
             } else {
                 // The store is in memory, so opening does not block.
                 ctx.send(DispatcherMessage::Opened(job, open.run()));
             }
         }
     }
+}
+
+/// Awaits an opening in the background. Its outcome arrives as [`DispatcherMessage::Opened`].
+pub(super) fn report_opening(ctx: &Context, job: JobId, opening: impl Future<Output = OpenOutcome> + Send + 'static) {
+    let dispatcher = ctx.myself.clone();
+    tasks::spawn(async move {
+        // If the dispatcher has stopped, its successor finds the job queued.
+        let _ = dispatcher.cast(DispatcherMessage::Opened(job, opening.await));
+    });
 }
 
 /// The stored state of a job that was active under the previous dispatcher.

@@ -14,6 +14,7 @@ use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
 use quipu_calc::budget::Charge;
 use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::dataset::BlockOrder;
+use quipu_master_access::storage_calls::StorageCalls;
 use quipu_master_input::dataset::RowIndex;
 use quipu_master_results::log::ResultLog;
 use quipu_master_stages::partials::{Recorded, SpillSpace, job_error};
@@ -27,9 +28,9 @@ use quipu_spec::access::Namespace;
 use quipu_spec::block::RowError;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::JobSpec;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
@@ -291,6 +292,23 @@ impl Drop for ArrivingJobs {
     }
 }
 
+/// How long after its end a job with unread results in memory is exempt from the limit on kept jobs.
+const UNREAD_KEPT_MS: u64 = 60_000;
+
+/// Exempts a job from the limit on kept jobs until it is dropped.
+pub struct JobPin {
+    table: Weak<JobTable>,
+    job: JobId,
+}
+
+impl Drop for JobPin {
+    fn drop(&mut self) {
+        if let Some(table) = self.table.upgrade() {
+            table.inner.lock().pinned.remove(&self.job);
+        }
+    }
+}
+
 /// The jobs in memory: an entry for each active job, and an index of all jobs.
 pub struct JobTable {
     inner: Mutex<JobMaps>,
@@ -301,9 +319,18 @@ pub struct JobTable {
     pub(crate) pausing: tokio::sync::Mutex<()>,
     schedule_figures: Mutex<Arc<[ScheduleFigures]>>,
     pub(crate) attempts: AttemptTable,
+    pub(crate) storage_calls: StorageCalls,
 }
 
-quipu_spec::impl_send_sync!(JobTable { inner, keeps_entries, schedules_changed, pausing, schedule_figures, attempts });
+quipu_spec::impl_send_sync!(JobTable {
+    inner,
+    keeps_entries,
+    schedules_changed,
+    pausing,
+    schedule_figures,
+    attempts,
+    storage_calls
+});
 
 struct JobMaps {
     entries: BTreeMap<JobId, Arc<JobEntry>>,
@@ -315,6 +342,8 @@ struct JobMaps {
     admitted: BTreeMap<JobId, Box<AdmittedJob>>,
     /// With an in-memory store, the spec of each job. It can then be read before the job has an entry.
     specs: BTreeMap<JobId, Arc<JobSpec>>,
+    /// The jobs that have a [`JobPin`].
+    pinned: BTreeSet<JobId>,
 }
 
 impl JobTable {
@@ -326,6 +355,7 @@ impl JobTable {
             notifiers: BTreeMap::new(),
             admitted: BTreeMap::new(),
             specs: BTreeMap::new(),
+            pinned: BTreeSet::new(),
         };
         Self {
             inner: Mutex::new(inner),
@@ -334,6 +364,7 @@ impl JobTable {
             pausing: tokio::sync::Mutex::default(),
             schedule_figures: Mutex::default(),
             attempts: AttemptTable::default(),
+            storage_calls: StorageCalls::default(),
         }
     }
 
@@ -352,6 +383,22 @@ impl JobTable {
             }
             inner.notify(*job);
         }
+    }
+
+    /// Pins a job that has no pin yet.
+    pub fn pin(self: &Arc<Self>, job: JobId) -> JobPin {
+        self.inner.lock().pinned.insert(job);
+        JobPin { table: Arc::downgrade(self), job }
+    }
+
+    /// Returns up to `most` ended jobs that may be removed.
+    pub(crate) fn outdated(&self, now_ms: u64, kept_max: usize, most: usize) -> Vec<JobId> {
+        let inner = self.inner.lock();
+        let awaits_reader = |entry: &Arc<JobEntry>| {
+            !entry.results.is_taken() && entry.age_ms() < entry.view.borrow().elapsed_ms + UNREAD_KEPT_MS
+        };
+        let is_in_use = |job| inner.pinned.contains(&job) || inner.entries.get(&job).is_some_and(awaits_reader);
+        inner.index.outdated(now_ms, kept_max, most, is_in_use)
     }
 
     /// Returns whether schedules have changed since the last call.

@@ -14,6 +14,7 @@ pub mod recheck;
 pub(crate) mod scan;
 pub(crate) mod sizing;
 mod storage_rules;
+mod storage_use;
 pub(crate) mod submission;
 mod totals;
 pub(crate) mod view;

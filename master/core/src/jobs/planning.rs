@@ -104,8 +104,13 @@ impl JobOpener {
     }
 
     /// Admits a stored job, after any planning that it needs. Returns `None` if it now waits for its totals. Blocks.
-    pub(crate) fn plan(&self, job: JobId, epoch: Epoch) -> Result<Option<AdmittedJob>, ServiceError> {
-        let (admission, mut spec) = (self.admission.get(), self.spec(job)?);
+    pub(crate) fn plan(
+        &self,
+        job: JobId,
+        mut spec: JobSpec,
+        epoch: Epoch,
+    ) -> Result<Option<AdmittedJob>, ServiceError> {
+        let admission = self.admission.get();
         let limits = &admission.limits.formula;
         if !needs_planning(&spec, limits) {
             return admission.admit(&spec).map(Some);

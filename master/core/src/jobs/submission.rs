@@ -50,6 +50,17 @@ pub(crate) enum JobOrigin {
     },
 }
 
+impl JobOrigin {
+    /// Returns false if a job's tables are not opened until it starts.
+    pub(crate) fn may_open_tables(self, spec: &JobSpec) -> bool {
+        match self {
+            Self::Client => !spec.is_unresolved() || spec.queue.after.is_empty(),
+            Self::Retry(_) | Self::Schedule { .. } => spec.sources.is_none(),
+            Self::Recheck { .. } => true,
+        }
+    }
+}
+
 impl JobOpener {
     /// Checks a new job, and builds the command that accepts it. Every submission goes through here, whatever its
     /// origin, and must have reserved capacity ([`crate::jobs::entry::JobTable::reserve_capacity`]).

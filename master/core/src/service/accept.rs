@@ -70,7 +70,13 @@ impl MasterService {
         // The functions of a namespace may be far larger than the specs that call them.
         let library = Arc::clone(&self.admission().library);
         let has_functions = requests.iter().any(|request| library.has_own(&request.spec.queue.namespace));
+        let specs = requests.iter().map(|request| &request.spec);
+        let permit = match opener.storage_name(specs.filter(|spec| origin.may_open_tables(spec))) {
+            Some(storage) => Some(self.jobs.storage_calls.begin_submission(storage).await),
+            None => None,
+        };
         let prepare = move || -> (Vec<_>, Vec<Charge>) {
+            let _permit = permit;
             let mut memory = Vec::new();
             let each = requests.into_iter().map(|mut request| {
                 memory.extend(opener.charge_functions(&request.spec)?);

@@ -94,7 +94,7 @@ async fn add(
         return Err(ServiceError::new(Code::NoSchedules, message));
     }
     service.opener.ledger.disk().check()?;
-    let (json, spec) = service.on_blocking_thread(move |service| Ok((check(service, None, &spec)?, spec))).await?;
+    let (json, spec) = checked(service, None, spec).await?;
     let digest = *blake3::Hasher::new().update(b"schedule").update(&json).finalize().as_bytes();
     let namespace = &spec.job.queue.namespace;
     let key = idempotency_key.map(|key| (scoped_key(KeyOwner::Schedule, namespace.as_str(), &key), digest));
@@ -161,6 +161,23 @@ fn check(service: &MasterService, id: Option<ScheduleId>, spec: &ScheduleSpec) -
         .map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the schedule: {cause}")))
 }
 
+/// Runs [`check`] on a blocking thread, once the storage of the schedule's tables has capacity.
+async fn checked(
+    service: &MasterService,
+    id: Option<ScheduleId>,
+    spec: ScheduleSpec,
+) -> Result<(Vec<u8>, ScheduleSpec), ServiceError> {
+    let permit = match service.opener.storage_name([&spec.job]) {
+        Some(storage) => Some(service.jobs.storage_calls.begin_submission(storage).await),
+        None => None,
+    };
+    let work = move |service: &MasterService| {
+        let _permit = permit;
+        Ok((check(service, id, &spec)?, spec))
+    };
+    service.on_blocking_thread(work).await
+}
+
 /// Checks the job of a schedule against the current files, or without them if they do not exist yet.
 fn check_job(opener: &JobOpener, job: &JobSpec) -> Result<(), ServiceError> {
     let admission = opener.admission.get();
@@ -210,7 +227,7 @@ async fn edit(service: &MasterService, id: ScheduleId, spec: ScheduleSpec) -> Re
         let message = format!("schedule {id} stays in namespace {}; add another one", before.job.queue.namespace);
         return Err(ServiceError::new(Code::BadSchedule, message));
     }
-    let (json, spec) = service.on_blocking_thread(move |service| Ok((check(service, Some(id), &spec)?, spec))).await?;
+    let (json, spec) = checked(service, Some(id), spec).await?;
     let namespace = &spec.job.queue.namespace;
     let reservation = reserve_bytes(service, namespace, json.len() as u64)?;
     let is_same_pattern = (&spec.cron, &spec.time_zone) == (&before.cron, &before.time_zone);

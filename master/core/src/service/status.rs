@@ -174,12 +174,26 @@ impl MasterService {
                         "waiting for the concurrency limit {name} (at most {jobs} running in this namespace)"
                     )];
                 }
+                if let Some(storage) = self.jobs.index(|index| index.parked_for(view.id)) {
+                    return vec![format!(
+                        "waiting for storage: its tables are in {storage:.300}, and the master is still opening those of \
+                         earlier jobs; check the master's mounts and object stores"
+                    )];
+                }
+                if self.jobs.index(|index| index.is_active(view.id)) {
+                    let Some((storage, waited)) = self.jobs.storage_calls.openings().remove(&view.id) else {
+                        return vec!["the master is starting the job".to_owned()];
+                    };
+                    let seconds = waited.as_secs();
+                    return vec![format!("the master has been opening its tables in {storage:.300} for {seconds} s")];
+                }
+                let active_max = self.admission().limits.jobs_active_max;
+                let has_capacity = self.jobs.index(|index| index.has_capacity(active_max));
+                let limit = if has_capacity { "" } else { " (limits.jobs_active_max)" };
                 // Reveal no jobs of other namespaces.
                 let (ahead, first) = self.jobs.index(|index| index.ahead_of(view.id, JOBS_NAMED_MAX));
                 let named = if ahead > 0 { format!(": {}", name_jobs(&first, ahead)) } else { String::new() };
-                vec![format!(
-                    "waiting in the queue (limits.jobs_active_max); jobs ahead of it in this namespace: {ahead}{named}"
-                )]
+                vec![format!("waiting in the queue{limit}; jobs ahead of it in this namespace: {ahead}{named}")]
             }
             JobState::Succeeded | JobState::Failed | JobState::Cancelled => {
                 let mut lines = vec![format!("the job has ended: {}", view.state.name())];

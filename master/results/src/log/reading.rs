@@ -24,6 +24,11 @@ const READ_CHUNK_BYTES_MAX: u64 = 64 << 10;
 static LONG_OUTPUTS: Semaphore = Semaphore::const_new(2);
 
 impl ResultLog {
+    /// Returns whether in-memory results have had their one reader.
+    pub fn is_taken(&self) -> bool {
+        self.inner.lock().taken
+    }
+
     /// Streams the results after their first `offset` bytes; the stream yields an error if there are fewer. Fails if
     /// in-memory results have already been read.
     pub fn read_from(

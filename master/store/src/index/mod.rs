@@ -2,9 +2,11 @@
 //! to track due times. It is a pure function of the store's records: no clock, no I/O.
 
 mod named_limits;
+mod parked;
 
 use crate::record::{JobRecord, OutputState, TotalsLink};
 use named_limits::NamedLimits;
+use parked::ParkedJobs;
 use quipu_api::service::JobState;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{JobId, ScheduleId, TokenId};
@@ -217,6 +219,7 @@ pub struct Index {
     paused_namespaces: BTreeSet<Namespace>,
     is_queue_paused: bool,
     named_limits: NamedLimits,
+    parked: ParkedJobs,
     /// How long an ended job is kept, unless its spec sets a retention.
     retention_ms: u64,
 }
@@ -430,6 +433,7 @@ impl Index {
             queue.queued.remove(&(queue_key(old.priority), job));
         });
         self.named_limits.release(job, queue_key(old.priority));
+        self.parked.remove(job);
         self.scheduled.remove(&(old.not_before_ms, job));
         self.kept.remove(&(old.kept_until_ms, job));
         if let Some(at_ms) = old.deadline_at_ms {
@@ -557,6 +561,33 @@ impl Index {
         if self.remove_active(job) && self.state(job) == Some(JobState::Queued) {
             self.queue(job);
         }
+    }
+
+    /// Deactivates a job, and keeps it out of the queue until [`Self::unpark`] or a change of its record.
+    pub fn park(&mut self, job: JobId, storage: Arc<str>) {
+        if self.remove_active(job)
+            && let Some(&IndexedJob { state: JobState::Queued, priority, namespace, .. }) = self.jobs.get(&job)
+        {
+            self.parked.insert(job, (storage, namespace), queue_key(priority));
+        }
+    }
+
+    /// Requeues each namespace's first `most` parked jobs for each storage that is no longer stalled.
+    pub fn unpark(&mut self, most: usize, is_stalled: impl Fn(&str) -> bool) {
+        for job in self.parked.ready(most, is_stalled) {
+            self.parked.remove(job);
+            self.queue(job);
+        }
+    }
+
+    /// Returns the storage for which a parked job waits.
+    pub fn parked_for(&self, job: JobId) -> Option<Arc<str>> {
+        self.parked.storage_of(job)
+    }
+
+    /// Returns whether the limit on active jobs allows another queued job to start.
+    pub fn has_capacity(&self, active_max: usize) -> bool {
+        self.first_in_turn(active_max).is_some()
     }
 
     /// Requeues every active job for which `is_kept` returns false.
@@ -761,17 +792,27 @@ impl Index {
         passed.filter(|job| !self.is_active(*job)).take(most).collect()
     }
 
-    /// Returns up to `most` ended jobs that may be removed: jobs whose retention has passed and, while more than
-    /// `kept_max` jobs are kept, the jobs that would expire first.
-    pub fn outdated(&self, now_ms: u64, kept_max: usize, most: usize) -> Vec<JobId> {
-        let over = self.kept.len().saturating_sub(kept_max);
-        let passed = |(at, (until_ms, _)): &(usize, &(u64, JobId))| *at < over || *until_ms <= now_ms;
-        self.kept.iter().enumerate().take_while(passed).take(most).map(|(_, (_, job))| *job).collect()
+    /// Returns whether a job has not ended, although its deadline has passed.
+    pub fn is_overdue(&self, job: JobId, now_ms: u64) -> bool {
+        let unfinished = self.jobs.get(&job).filter(|indexed| !indexed.state.is_final());
+        unfinished.and_then(|indexed| indexed.deadline_at_ms).is_some_and(|at_ms| at_ms <= now_ms)
     }
 
-    /// Returns the earliest time at which a scheduled job is due or a job's deadline passes.
-    pub fn next_due_ms(&self) -> Option<u64> {
-        self.scheduled.first().into_iter().chain(self.deadlines.first()).map(|(at_ms, _)| *at_ms).min()
+    /// Returns up to `most` ended jobs that may be removed: jobs whose retention has passed, and jobs that are neither in
+    /// use nor among the `kept_max` that expire last.
+    pub fn outdated(&self, now_ms: u64, kept_max: usize, most: usize, is_in_use: impl Fn(JobId) -> bool) -> Vec<JobId> {
+        let over = self.kept.len().saturating_sub(kept_max);
+        let passed = |(at, (until_ms, _)): &(usize, &(u64, JobId))| *at < over || *until_ms <= now_ms;
+        let candidates = self.kept.iter().enumerate().take_while(passed).map(|(_, kept)| *kept);
+        let unused = candidates.filter(|&(until_ms, job)| until_ms <= now_ms || !is_in_use(job));
+        unused.take(most).map(|(_, job)| job).collect()
+    }
+
+    /// Returns the earliest time at which a scheduled job is due or a job's deadline passes. Ignores deadlines up to
+    /// `checked_ms`, because their jobs may take a while to end.
+    pub fn next_due_ms(&self, checked_ms: u64) -> Option<u64> {
+        let deadline = self.deadlines.range((checked_ms.saturating_add(1), JobId(0))..).next();
+        self.scheduled.first().into_iter().chain(deadline).map(|(at_ms, _)| *at_ms).min()
     }
 
     /// Returns a schedule's jobs that have not ended, oldest first.
@@ -822,6 +863,28 @@ mod tests {
         assert_eq!(index.ahead_of(JobId(3), 1), (2, vec![(JobId(2), 5)]));
         let order: Vec<u64> = std::iter::from_fn(|| index.activate_next(10)).map(|job| job.0).collect();
         assert_eq!(order, [2, 1, 3, 4]);
+    }
+
+    #[test]
+    fn checked_deadline_is_not_due_again() {
+        let mut index = index(&[]);
+        let mut record = record(JobState::Queued, 0);
+        record.fixed.deadline_at_ms = Some(80);
+        index.apply(JobId(1), Some(&record));
+        assert_eq!([79, 80].map(|checked_ms| index.next_due_ms(checked_ms)), [Some(80), None]);
+    }
+
+    #[test]
+    fn parked_jobs_return_in_order_unless_they_have_ended() {
+        let mut index = index(&[(1, 0), (2, 0), (3, 5), (4, 0)]);
+        while let Some(job) = index.activate_next(1) {
+            index.park(job, "/data".into());
+        }
+        index.apply(JobId(1), Some(&record(JobState::Cancelled, 0)));
+        index.unpark(2, |_| true);
+        assert_eq!(index.activate_next(9), None);
+        index.unpark(2, |_| false);
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| index.activate_next(9))), [JobId(3), JobId(2)]);
     }
 
     #[test]
@@ -988,7 +1051,7 @@ mod tests {
         later.not_before_ms = Some(50);
         later.fixed.deadline_at_ms = Some(80);
         index.apply(JobId(1), Some(&later));
-        assert_eq!((index.due(49, 9).len(), index.due(50, 9), index.next_due_ms()), (0, vec![JobId(1)], Some(50)));
+        assert_eq!((index.due(49, 9).len(), index.due(50, 9), index.next_due_ms(0)), (0, vec![JobId(1)], Some(50)));
         assert_eq!(index.overdue(80, 9), [JobId(1)]);
         index.apply(JobId(1), Some(&record(JobState::Queued, 0)));
         assert_eq!(index.activate_next(1), Some(JobId(1)));
@@ -997,10 +1060,13 @@ mod tests {
         let mut ended = record(JobState::Succeeded, 0);
         ended.ended_at_ms = Some(100);
         index.apply(JobId(1), Some(&ended));
-        assert_eq!((index.outdated(1_099, 9, 9).len(), index.outdated(1_100, 9, 9)), (0, vec![JobId(1)]));
-        assert_eq!(index.outdated(0, 0, 9), [JobId(1)], "over the limit on kept jobs");
+        assert_eq!(
+            (index.outdated(1_099, 9, 9, |_| false).len(), index.outdated(1_100, 9, 9, |_| true)),
+            (0, vec![JobId(1)])
+        );
+        assert_eq!(index.outdated(0, 0, 9, |_| false), [JobId(1)], "over the limit on kept jobs");
         index.apply(JobId(1), None);
-        assert_eq!((index.pending_count(), index.pending_bytes(), index.next_due_ms()), (0, 0, None));
+        assert_eq!((index.pending_count(), index.pending_bytes(), index.next_due_ms(0)), (0, 0, None));
     }
 
     #[test]

@@ -26,12 +26,12 @@ fn conclude(phases: &mut JobPhases) {
 fn state(phases: &JobPhases) -> &'static str {
     match phases.get(JOB) {
         None => "none",
-        Some(JobPhase::Opening(_)) => "opening",
+        Some(JobPhase::Opening) => "opening",
         Some(JobPhase::Running) => "running",
         Some(JobPhase::AwaitingRecords(_)) => "awaiting",
         Some(JobPhase::Reducing) => "reducing",
         Some(JobPhase::Held(_)) => "held",
-        Some(JobPhase::Concluding(conclusion)) if conclusion.opening.is_some() => "concluding+opening",
+        Some(JobPhase::Concluding(conclusion)) if conclusion.is_opening => "concluding+opening",
         Some(JobPhase::Concluding(_)) => "concluding",
     }
 }
@@ -118,7 +118,7 @@ fn concluding_phase_transitions_match_the_diagram() {
 
 #[test]
 fn cancellation_is_deferred_while_a_job_waits_for_the_store() {
-    let deferring = ["opening", "awaiting", "concluding", "concluding+opening"];
+    let deferring = ["awaiting", "concluding", "concluding+opening"];
     assert_eq!(true_in(|phases| phases.defer_cancellation(JOB)), deferring);
 }
 
@@ -139,14 +139,6 @@ fn deferred_cancellation_is_kept_when_the_job_concludes() {
 }
 
 #[test]
-fn end_opening_reports_whether_the_job_was_cancelled() {
-    assert!(!in_state("opening").end_opening(JOB));
-    let mut phases = in_state("opening");
-    phases.defer_cancellation(JOB);
-    assert!(phases.end_opening(JOB));
-}
-
-#[test]
 fn leaving_the_concluding_phase_reports_a_deferred_cancellation() {
     assert!(!in_state("concluding").end_concluding(JOB).expect("a conclusion").is_cancelled);
     let mut phases = in_state("concluding");
@@ -158,8 +150,7 @@ fn leaving_the_concluding_phase_reports_a_deferred_cancellation() {
 fn cancellation_during_opening_is_kept_after_the_job_concludes() {
     let mut phases = in_state("concluding+opening");
     phases.defer_cancellation(JOB);
-    assert!(!phases.end_concluding(JOB).expect("a conclusion").is_cancelled);
-    assert!(phases.end_opening(JOB));
+    assert!(phases.end_concluding(JOB).expect("a conclusion").is_cancelled);
 }
 
 #[test]

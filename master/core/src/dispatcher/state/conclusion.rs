@@ -54,8 +54,21 @@ impl DispatcherState {
     /// immediately.
     pub(super) fn requeue(&mut self, job: JobId, cause: &ServiceError) {
         self.ctx.args.jobs.stop_serving(job, false);
-        if self.ctx.args.jobs.index(|index| index.overdue(unix_ms(), usize::MAX)).contains(&job) {
-            let message = format!("job {job} could not start within its deadline: {}", cause.message);
+        self.end_if_overdue(job, &cause.message);
+    }
+
+    /// Ends the jobs whose deadline has passed while their opening waits for shared storage.
+    pub(super) fn end_overdue_openings(&mut self) {
+        for (job, (storage, _)) in self.ctx.args.jobs.storage_calls.openings() {
+            if matches!(self.phases.get(job), Some(JobPhase::Opening)) {
+                self.end_if_overdue(job, &format!("the master was still opening its tables in {storage:.300}"));
+            }
+        }
+    }
+
+    fn end_if_overdue(&mut self, job: JobId, cause: &str) {
+        if self.ctx.args.jobs.index(|index| index.is_overdue(job, unix_ms())) {
+            let message = format!("job {job} could not start within its deadline: {cause}");
             self.end_unserved(job, ServiceError::new(Code::DeadlinePassed, message));
         }
     }
@@ -142,9 +155,9 @@ impl DispatcherState {
         }
     }
 
-    /// Ends a queued or scheduled job.
+    /// Ends a queued or scheduled job, without waiting for its opening.
     pub(super) fn end_unserved(&mut self, job: JobId, error: ServiceError) {
-        if !matches!(self.phases.get(job), Some(JobPhase::Opening(_) | JobPhase::Concluding(_))) {
+        if !self.phases.is_concluding(job) {
             self.ctx.args.jobs.take_admitted(job);
             self.conclude(job, JobEnd::without_result(error));
         }

@@ -2,8 +2,7 @@
 
 use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
-use crate::dispatcher::job_end::cancelled;
-use crate::dispatcher::serving;
+use crate::dispatcher::serving::{self, OpenedJob};
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_input::table_index::IndexProgress;
@@ -71,14 +70,14 @@ impl DispatcherState {
 
     /// Handles the outcome of opening a job: schedules the job, returns it to the queue, or ends it.
     pub(super) fn serve(&mut self, job: JobId, opened: serving::OpenOutcome) {
-        let is_cancelled = self.phases.end_opening(job);
+        self.phases.end_opening(job);
         let is_overdue = self.serving.note_disk_wait(job, opened.as_ref().err()) >= Some(self.ctx.args.disk_wait);
         match opened {
-            _ if is_cancelled => self.end_unserved(job, cancelled(job)),
-            // The job was already ending when it left the queue, and its end may be durable by now.
+            // The job began to end before or during its opening, and its end may be durable by now.
             _ if self.phases.is_concluding(job) || self.ctx.args.jobs.is_over(job) => {}
-            Ok(None) => self.ctx.args.jobs.stop_serving(job, false),
-            Ok(Some(entry)) => {
+            Ok(OpenedJob::Stalled(storage)) => self.ctx.args.jobs.index(|index| index.park(job, storage)),
+            Ok(OpenedJob::AwaitsTotals) => self.ctx.args.jobs.stop_serving(job, false),
+            Ok(OpenedJob::Ready(entry)) => {
                 let trace_id = trace_id_of(entry.traceparent.as_deref());
                 tracing::info!(job_id = %job, kind = entry.admitted.spec.kind.name(), trace_id, "job is served");
                 self.ctx.args.jobs.insert(Arc::clone(&entry));

@@ -25,7 +25,7 @@ use super::peers::Peers;
 use super::phase::JobPhases;
 use super::recording::Recorder;
 use super::reducing;
-use super::serving::{Found, Serving};
+use super::serving::{Found, JobToOpen, Serving, report_opening};
 use super::spans::JobSpans;
 use super::transfers::Transfers;
 use quipu_api::service::{Code, JobState, ServiceError};
@@ -135,12 +135,22 @@ impl DispatcherState {
         while begun.elapsed() < TAKE_OVER_MAX
             && let Some(open) = self.serving.next(&self.ctx, &mut self.phases)
         {
-            let job = open.job();
-            let opened = open.opened().await;
-            self.serve(job, opened);
+            self.open_now(open).await;
         }
         self.open_next();
         Ok(())
+    }
+
+    /// Opens a job and waits for the outcome, unless the job's storage is slow.
+    async fn open_now(&mut self, open: JobToOpen) {
+        let job = open.job();
+        let mut opening = Box::pin(open.opened());
+        while !self.ctx.args.jobs.storage_calls.slow_openings(self.ctx.epoch).contains(&job) {
+            if let Ok(opened) = tokio::time::timeout(TAKE_OVER_MAX / 10, &mut opening).await {
+                return self.serve(job, opened);
+            }
+        }
+        report_opening(&self.ctx, job, opening);
     }
 
     pub(super) fn follow_tunables(&mut self) {
@@ -149,7 +159,14 @@ impl DispatcherState {
         }
     }
 
-    pub(super) fn begin_housekeeping(&mut self) {
+    pub(super) fn tick(&mut self) {
+        self.begin_housekeeping();
+        // Openings that have become slow leave capacity for others.
+        self.open_next();
+    }
+
+    fn begin_housekeeping(&mut self) {
+        self.end_overdue_openings();
         self.end_overdue_reductions();
         self.tick_outputs();
         self.housekeeping.begin(&self.ctx);
@@ -170,7 +187,7 @@ impl DispatcherState {
         self.housekeeping.done(&self.ctx, forgotten);
         self.open_next();
         if more {
-            self.housekeeping.begin(&self.ctx);
+            self.begin_housekeeping();
         } else {
             self.housekeeping.watch_clock(&self.ctx);
         }

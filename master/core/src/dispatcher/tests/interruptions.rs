@@ -76,7 +76,7 @@ fn two_passes() -> JobSpec {
     JobSpec { reductions: vec![Reduction::AutoHistogram { bins: 2 }], ..sweep(BLOCK_ROWS as i64) }
 }
 
-async fn assert_ends_with(bench: &Bench, job: JobId, code: Code) {
+pub(super) async fn assert_ends_with(bench: &Bench, job: JobId, code: Code) {
     let end = tokio::time::timeout(Duration::from_secs(20), bench.until(job, JobState::is_final));
     end.await.expect("the job ends");
     assert_eq!(bench.recorded_error(job).known_code(), Some(code));

@@ -4,6 +4,7 @@ mod completions;
 mod failures;
 mod groups;
 mod housekeeping;
+mod hung_storage;
 mod interruptions;
 mod queue;
 mod restarts;

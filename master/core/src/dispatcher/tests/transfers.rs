@@ -78,10 +78,10 @@ async fn data_transfers_continue_while_the_dispatcher_is_busy() {
 }
 
 /// A FIFO that replaces a table's file, and blocks its readers until it is dropped.
-struct Gate(PathBuf);
+pub(super) struct Gate(PathBuf);
 
 impl Gate {
-    fn shut(path: PathBuf) -> Self {
+    pub(super) fn shut(path: PathBuf) -> Self {
         std::fs::remove_file(&path).expect("a file");
         nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
         Self(path)
