@@ -19,6 +19,7 @@ mod relay;
 mod routes;
 mod shares;
 mod streams;
+mod workbooks;
 
 use super::{HttpConfig, serve};
 use quipu_test_master::{JobLog, TestMaster};
