@@ -10,7 +10,7 @@ use arrow_array::{Array, ArrayRef, RecordBatch};
 use parking_lot::Mutex;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
-use quipu_spec::block::{Block, Column, Texts, Values};
+use quipu_spec::block::{Block, Column, RowState, Texts, Values};
 use quipu_spec::job::{Scalar, TableFormat, TableSchema};
 use quipu_table::columnar::{ColumnarFile, ColumnarReader, KeptPages, RowsRequest, Source, unfolded_bytes, unpack};
 use quipu_table::dataset::OpenParts;
@@ -155,6 +155,8 @@ impl<'a> ColumnarRows<'a> {
     ) -> Result<Self, StepError> {
         let spec = &*prepared.spec;
         let mut request = prepared.rows_request(range.clone());
+        // The sink keeps the batches, so smaller ones would save no memory.
+        request.whole_blocks |= unencoded.is_some();
         let drops_duplicates = spec.unique.is_some() || prepared.unique_columns.is_some();
         if drops_duplicates || prepared.filter.is_some() || prepared.threshold_rows().is_some() {
             request.decode = request.decode.deferred();
@@ -273,7 +275,20 @@ impl Rows for ColumnarRows<'_> {
 /// Returns the size in bytes of a block's rows as Arrow arrays.
 pub(super) fn written_bytes(batch: &RecordBatch, values: &[Values]) -> u64 {
     let inputs = batch.columns().iter().map(|column| unfolded_bytes(column) + CELL_BYTES * column.len() as u64);
-    inputs.chain(values.iter().map(|values| column_bytes(&values.column))).sum()
+    inputs.chain(values.iter().map(computed_bytes)).sum()
+}
+
+/// Returns the size in bytes of a formula's results as an Arrow array. A null has a dictionary code, but no text.
+fn computed_bytes(values: &Values) -> u64 {
+    let Column::String(Texts::Coded { dictionary, codes }) = &values.column else {
+        return column_bytes(&values.column);
+    };
+    let (_, spans) = dictionary.parts();
+    let text_bytes = |(code, state): (&u32, &RowState)| {
+        let (start, end) = spans[*code as usize];
+        std::hint::select_unpredictable(*state == RowState::Valid, end - start, 0)
+    };
+    codes.iter().zip(&values.states).map(text_bytes).sum::<usize>() as u64 + CELL_BYTES * codes.len() as u64
 }
 
 /// The maximum size in bytes of one value, not counting the content of a string.
@@ -310,9 +325,10 @@ impl ChargedWriter {
         self.memory.grow(&mut self.charge, bytes.saturating_mul(COPIES_WRITTEN))?;
         out.append(|out| {
             let written = write(&mut self.writer, out);
-            written.map_err(|error| StepError::from(RunError::Output(format!("write rows: {error}"))))
-        })?;
-        Ok(self.memory.resize(&mut self.charge, self.writer.buffered_bytes())?)
+            written.map_err(|error| RunError::Output(format!("write rows: {error}")))?;
+            // The temporary copies are gone, and `append` charges the output next.
+            Ok(self.memory.resize(&mut self.charge, self.writer.buffered_bytes())?)
+        })
     }
 
     fn finish(&mut self, out: &mut ShardText) -> Result<(), StepError> {
@@ -347,7 +363,7 @@ impl<R: Rows> Rows for RowsInColumns<R> {
             return keyed.write((block, None), values, out, |text| self.rows.render(block, values, text));
         }
         let Some(writer) = &mut self.writer else { return self.rows.render(block, values, out) };
-        let bytes = block.columns.iter().chain(values.iter().map(|values| &values.column)).map(column_bytes).sum();
+        let bytes = block.columns.iter().map(column_bytes).chain(values.iter().map(computed_bytes)).sum();
         writer.write(bytes, out, |writer, out| writer.write_block(block, values, out))
     }
 

@@ -51,9 +51,11 @@ impl KeyedRows {
     ) -> Result<(), StepError> {
         self.text.restart_with_offsets();
         render(&mut self.text)?;
-        let _charge = self.memory.charge(COPIES_WRITTEN * self.text.text().len() as u64)?;
+        let charge = self.memory.charge(COPIES_WRITTEN * self.text.text().len() as u64)?;
         out.append(|out| {
             let written = self.writer.write(inputs, values, self.text.text(), out);
+            // The temporary copies are gone, and `append` charges the output next.
+            drop(charge);
             written.map_err(|error| RunError::Output(format!("write rows: {error}")).into())
         })
     }

@@ -10,9 +10,13 @@ use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
 use arrow_select::concat::concat;
 use arrow_select::take::take;
 use quipu_calc::lookup::WindowValues;
-use quipu_spec::block::{Column, TextList};
+use quipu_spec::block::{Column, RowState, TextList, Texts, Values};
 use std::ops::Range;
 use std::sync::Arc;
+
+/// Window values are searched for repeated strings if their mean length is at least this. Shorter strings fit in the
+/// memory that a shard is sized for.
+const LONG_TEXT_BYTES: usize = 256;
 
 /// Ascending row numbers, counted from 1.
 enum RowNumbers {
@@ -131,6 +135,27 @@ impl NumberedRows {
     }
 }
 
+/// Returns a null followed by the strings of `column` in the rows of `parts`, with one copy of each run of equal strings.
+/// Returns `None` unless those copies take less than `bytes_max`.
+fn repeated_texts(parts: &[(&NumberedRows, Range<usize>)], column: usize, bytes_max: usize) -> Option<Values> {
+    let (mut runs, mut codes, mut states) = (vec![""], vec![0], vec![RowState::Null]);
+    for (part, rows) in parts {
+        for text in part.columns[column].as_string_opt::<i32>()?.iter().skip(rows.start).take(rows.len()) {
+            runs.extend(text.filter(|text| runs.last() != Some(text)));
+            codes.push(if text.is_some() { runs.len() as u32 - 1 } else { 0 });
+            states.push(if text.is_some() { RowState::Valid } else { RowState::Null });
+        }
+    }
+    let bytes: usize = runs.iter().map(|text| text.len()).sum();
+    if bytes >= bytes_max {
+        return None;
+    }
+    let mut dictionary = TextList::with_capacity(runs.len(), bytes);
+    runs.into_iter().for_each(|text| dictionary.push(text));
+    let column = Column::String(Texts::Coded { dictionary: Arc::new(dictionary), codes });
+    Some(Values { column, states, ..Values::default() })
+}
+
 /// Collects the values that `parts`, which have the schema `types`, hold for the input `rows`.
 pub(super) fn window_values(types: &Schema, parts: &[&NumberedRows], rows: &Range<u64>) -> WindowValues {
     let [start, end] = [rows.start, rows.end].map(|row| 1_i64.saturating_add_unsigned(row));
@@ -145,14 +170,22 @@ pub(super) fn window_values(types: &Schema, parts: &[&NumberedRows], rows: &Rang
         && parts.iter().flat_map(|(part, own)| [own.start, own.end - 1].map(|row| part.number(row))).is_sorted();
     let is_complete = parts.iter().map(|(_, own)| own.len()).sum::<usize>() == positions.len() && !has_nulls;
     let stored = |part: &NumberedRows, own| if part.codes.is_some() { 0..part.columns[0].len() } else { own };
-    let len = parts.iter().map(|(part, own)| stored(part, own.clone()).len()).sum();
+    let len: usize = parts.iter().map(|(part, own)| stored(part, own.clone()).len()).sum();
+    let mut is_filled = vec![false; calls.len()];
     for (index, call) in calls.iter_mut().enumerate() {
         call.states.reserve_exact(len);
         match &mut call.column {
             Column::Int(ints) => ints.reserve_exact(len),
             Column::Float(floats) => floats.reserve_exact(len),
             Column::String(texts) => {
-                let bytes = parts.iter().map(|(part, own)| bytes_of(&part.columns[index..=index], own.clone())).sum();
+                let bytes: usize =
+                    parts.iter().map(|(part, own)| bytes_of(&part.columns[index..=index], own.clone())).sum();
+                if bytes >= LONG_TEXT_BYTES * len
+                    && let Some(values) = repeated_texts(&parts, index, bytes / 2)
+                {
+                    (*call, is_filled[index]) = (values, true);
+                    continue;
+                }
                 *texts.plain() = TextList::with_capacity(1 + len, bytes);
                 texts.push("");
             }
@@ -161,7 +194,10 @@ pub(super) fn window_values(types: &Schema, parts: &[&NumberedRows], rows: &Rang
     }
     for (part, own) in parts {
         let stored = stored(part, own.clone());
-        for (call, column) in calls.iter_mut().zip(&part.columns) {
+        for (index, (call, column)) in calls.iter_mut().zip(&part.columns).enumerate() {
+            if is_filled[index] {
+                continue;
+            }
             let mut more = values_of(&column.slice(stored.start, stored.len()), 0);
             call.column.append(&mut more.column);
             call.states.append(&mut more.states);

@@ -9,7 +9,8 @@ use quipu_calc::program::{JobProgram, ProgramInput};
 use quipu_calc::table::{TableFile, columnar::infer_types};
 use quipu_calc::windows::{WindowCall, WindowFunction};
 use quipu_calc::{FormulaLimits, TierChoice};
-use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, OnError, SortKey, TableFormat, TableInput};
+use quipu_spec::block::{Column, RowState, Values};
+use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, OnError, RowFormat, SortKey, TableFormat, TableInput};
 
 const ROWS: usize = 200;
 
@@ -345,4 +346,83 @@ fn ordered_calls_match_their_definition() {
 fn ordered_overflow_names_the_input_row() {
     let spec = sweep("cumsum(if(i < 100, 9223372036854775807, 0))", 18_000, Some("i"));
     assert!(matches!(swept(&spec, 18_000, Route::Encoded), Err(WindowError::Overflow(_, 99))));
+}
+
+/// Returns a job over a Parquet file with the row indexes `i` and the strings `s`.
+fn text_job(formula: &str, texts: impl Iterator<Item = Option<String>>) -> (JobSpec, ProgramInput) {
+    let texts: ArrayRef = Arc::new(arrow_array::StringArray::from_iter(texts));
+    let indexes: ArrayRef = Arc::new(Int64Array::from_iter_values(0..texts.len() as i64));
+    let table = RecordBatch::try_from_iter([("i", indexes), ("s", texts)]).unwrap();
+    let mut writer = parquet::arrow::ArrowWriter::try_new(tempfile::tempfile().unwrap(), table.schema(), None).unwrap();
+    writer.write(&table).unwrap();
+    let file = writer.into_inner().unwrap();
+    let len = file.metadata().unwrap().len();
+    let kind = JobKind::Map {
+        formula: formula.into(),
+        condition: None,
+        name: "result".into(),
+        schema: infer_types(TableFormat::Parquet, table.schema_ref(), 0).unwrap().schema,
+        input: TableInput::Shared { path: "/table".into(), version: None },
+    };
+    let file = Arc::new(TableFile::new(String::new(), file, None).unwrap());
+    (JobSpec { format: RowFormat::Csv, ..JobSpec::new(kind) }, ProgramInput::File { file, offset: 0, len })
+}
+
+/// Runs a job's first stage over one block in `mebibytes` of memory. Returns the first string column of its output.
+fn first_stage_texts(spec: &JobSpec, input: &ProgramInput, mebibytes: u64) -> Vec<Option<String>> {
+    let job = JobProgram::compile(spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
+    let program = job.window_passes().first().map_or(&job, |pass| &pass.arguments);
+    let (memory, mut texts) = (RunMemory::new(ByteBudget::new("memory", mebibytes << 20)), Vec::new());
+    let mut next = 0;
+    while next < BLOCK_ROWS {
+        let output = program.run(next..BLOCK_ROWS, input, &Arc::default(), &memory).unwrap();
+        next = BLOCK_ROWS - output.rows_left;
+        for batch in decode_messages(&[Bytes::copy_from_slice(program.header()), output.bytes]).unwrap().1 {
+            let column = batch.columns().iter().find_map(|column| column.as_string_opt::<i32>()).unwrap();
+            texts.extend(column.iter().map(|text| text.map(str::to_owned)));
+        }
+    }
+    texts
+}
+
+fn long_texts() -> impl Iterator<Item = Option<String>> {
+    (0..BLOCK_ROWS).map(|row| Some(row.to_string() + &"x".repeat(12_000)))
+}
+
+#[test]
+fn long_arguments_and_sort_keys_are_written_in_parts_of_a_block() {
+    let (spec, input) = text_job("i", long_texts());
+    let (lagged, _) = text_job("lag(s)", std::iter::empty());
+    let sorted = spec.sortable_by(&[SortKey { column: "s".into(), descending: false }]);
+    for spec in [lagged, sorted, JobSpec { unique: Some(vec!["s".into()]), ..spec }] {
+        assert!(first_stage_texts(&spec, &input, 192).into_iter().eq(long_texts()));
+    }
+}
+
+#[test]
+fn arrow_output_is_not_charged_twice() {
+    let (spec, input) = text_job("i", long_texts());
+    let spec = JobSpec { format: RowFormat::Arrow, ..spec };
+    assert!(first_stage_texts(&spec, &input, 256).into_iter().eq(long_texts()));
+}
+
+#[test]
+fn null_arguments_are_not_charged_as_strings() {
+    let texts = (0..BLOCK_ROWS).map(|row| (row == 0).then(|| "x".repeat(2_000)));
+    let (spec, input) = text_job("fill_forward(s)", texts.clone());
+    assert!(first_stage_texts(&spec, &input, 8).into_iter().eq(texts));
+}
+
+#[test]
+fn repeated_long_values_are_stored_once() {
+    let text = |row: i64| (row % 7 != 3).then(|| (row / 50).to_string().repeat(1_000));
+    let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values(1..=200));
+    let texts: ArrayRef = Arc::new(arrow_array::StringArray::from_iter((0..200).map(text)));
+    let batch = RecordBatch::try_from_iter([("row", numbers), ("s", texts)]).unwrap();
+    let [late, early] = [100, 0].map(|first| NumberedRows::new(&[batch.slice(first, 100)]).unwrap().unwrap());
+    let values = window_values(batch.schema_ref(), &[&late, &early], &(10..190));
+    let Values { column: Column::String(texts), states, .. } = &values.calls[0] else { panic!("no strings") };
+    let found = |at: &u32| (states[*at as usize] == RowState::Valid).then(|| texts[*at as usize].to_owned());
+    assert!(values.positions.iter().map(found).eq((10..190).map(text)));
+    assert!(texts.memory_bytes() < 6_000);
 }
