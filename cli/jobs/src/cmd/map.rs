@@ -103,7 +103,8 @@ impl MapJob {
                 Failure::usage(format!("unexpected argument '{option}'")).hint("quipu map --help lists the options")
             );
         }
-        let has_table_name = |word: &str| word.ends_with('/') || word.split('.').skip(1).any(is_table_extension);
+        let has_table_name =
+            |word: &str| word.trim_end_matches('*').ends_with('/') || word.split('.').skip(1).any(is_table_extension);
         let is_table = |word: &str| names_files(word) && has_table_name(word);
         let starts_with_table = self.formula.as_deref().is_some_and(is_table);
         // Detect a formula that is misplaced after the table. If it contains `*`, it would otherwise be mistaken for a
