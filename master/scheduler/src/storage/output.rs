@@ -356,7 +356,8 @@ impl OutputCheck {
         if self.verdicts.retry_at.is_none() {
             self.verdicts.retries = 0;
         }
-        let used = chosen.filter(|view| view.has_writer && (self.has_job || view.is_certain()));
+        let used =
+            chosen.filter(|view| view.has_writer && (self.has_job || (view.is_certain() && !views.is_doubted(view))));
         if let Some(view) = used {
             // Do not record the mount of a worker that cannot write: it created no marker file, so no other node has
             // confirmed its mount.

@@ -26,13 +26,15 @@ pub(super) struct SharedView {
     is_network: bool,
     standing: Standing,
     content: StorageContent,
+    /// The length of the deepest mount point among the nodes. A node that lacks the mount has a shorter one.
+    point_len: usize,
 }
 
 impl SharedView {
     fn new(node: ProbedNode, has_writer: bool, found: &ProbeFindings, standing: Standing) -> Self {
         let ProbeFindings { mount, content, is_accepted, .. } = found;
         let (is_accepted, is_network, content) = (*is_accepted, mount.is_network, *content);
-        Self { nodes: vec![node], has_writer, is_accepted, is_network, standing, content }
+        Self { nodes: vec![node], has_writer, is_accepted, is_network, standing, content, point_len: mount.point.len() }
     }
 
     fn merge(&mut self, other: Self) {
@@ -42,6 +44,7 @@ impl SharedView {
         self.is_network |= other.is_network;
         self.standing = other.standing.max(self.standing.clone());
         self.content = self.content.max(other.content);
+        self.point_len = self.point_len.max(other.point_len);
     }
 
     /// Returns the evidence that these nodes see the intended shared storage, as a sort key with the strongest evidence
@@ -52,6 +55,11 @@ impl SharedView {
 
     fn is_known(&self) -> bool {
         self.standing == Standing::Known
+    }
+
+    /// Returns whether the only evidence for this storage is the datasets that a read-only node finds there.
+    fn is_only_read(&self) -> bool {
+        !(self.has_writer || self.is_accepted || self.is_network || self.is_known())
     }
 
     /// Returns whether there is any sign that this storage is shared: several nodes see it, or it is more than an empty
@@ -107,20 +115,22 @@ impl Views {
             }
         }
         let mut views = Vec::from_iter(by_first.into_values());
-        // Ignore read-only nodes without other evidence: they need not have the mount, and may have old local files
-        // under its path.
-        let is_shared = views.iter().any(|view| view.nodes.len() > 1);
-        views.retain(|view| {
-            let has_datasets = view.content > StorageContent::Nothing;
-            view.has_writer || view.is_accepted || view.is_network || view.is_known() || (has_datasets && !is_shared)
-        });
+        // A read-only node need not have the mount, so it counts only if it finds datasets. Those may be old local
+        // files, but the agreement of other nodes does not prove that: workers on one host share a bare mount point.
+        views.retain(|view| !view.is_only_read() || view.content > StorageContent::Nothing);
         Self { views, unknown, is_bucket: is_bucket(dir) }
+    }
+
+    /// Returns whether a read-only node finds datasets elsewhere that are as good evidence as that for `chosen`.
+    pub(super) fn is_doubted(&self, chosen: &SharedView) -> bool {
+        self.views.iter().any(|view| view.is_only_read() && view.rank() >= chosen.rank())
     }
 
     /// Returns whether the master must be probed too. That is unnecessary if several workers agree on a recorded mount.
     /// In a bucket they must also find the dataset, because two object stores may share an endpoint name.
     pub(super) fn need_witness(&self, context: &ProbeContext) -> bool {
-        let is_settled = matches!(&self.views[..], [only] if only.nodes.len() > 1
+        let views = Vec::from_iter(self.views.iter().filter(|view| !view.is_only_read()));
+        let is_settled = matches!(&views[..], [only] if only.nodes.len() > 1
             && only.is_known()
             && (!self.is_bucket || only.content == StorageContent::Dataset));
         !is_settled && (!self.is_bucket || context.buckets_unreachable_until <= context.now)
@@ -132,7 +142,8 @@ impl Views {
         let size = best.nodes.len();
         let is_competitor = |other: &SharedView| {
             if other.rank() == best.rank() {
-                other.nodes.len() + self.unknown >= size
+                // The larger group may have a private dataset beneath the mount point of the read-only node.
+                other.nodes.len() + self.unknown >= size || (other.is_only_read() && other.point_len > best.point_len)
             } else {
                 other.nodes.len() > size && !best.is_accepted && other.is_network == best.is_network
             }

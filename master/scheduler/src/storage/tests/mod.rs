@@ -462,3 +462,36 @@ fn new_file_is_accepted_once_the_master_sees_it_on_the_same_mounts() {
         assert_eq!(result(&mut world, job).is_ok(), runs, "{mounts} {files:?}");
     }
 }
+
+#[test]
+fn workers_on_a_bare_mount_point_do_not_outvote_a_read_only_node() {
+    for private in [StorageContent::Nothing, StorageContent::Neighbours, StorageContent::Dataset] {
+        for mut world in [cluster(Site::on(SHARED), &[]), without_master(&[Site::on(SHARED).read_only()])] {
+            world.join(Site::unmounted(1));
+            world.join(Site::unmounted(1));
+            world.disk(SHARED).content = StorageContent::Dataset;
+            world.disk(1).content = private;
+            assert_refused(&mut world, "accept-storage");
+            assert_eq!(world.recorded, []);
+        }
+    }
+}
+
+#[test]
+fn old_copy_on_the_master_does_not_block_an_existing_dataset() {
+    let mut world = without_master(&[Site::on(SHARED), Site::on(SHARED)]);
+    world.disk(MASTERS).content = StorageContent::Dataset;
+    world.disk(SHARED).content = StorageContent::Dataset;
+    assert_eq!(write(&mut world), Ok(vec![SHARED]));
+}
+
+#[test]
+fn old_copy_on_the_master_is_ignored_once_storage_is_accepted() {
+    let mut world = without_master(&[Site::on(SHARED), Site::on(SHARED)]);
+    world.disk(MASTERS).content = StorageContent::Dataset;
+    assert_refused(&mut world, "than the master");
+    world.disk(SHARED).is_accepted = true;
+    assert_eq!(write(&mut world), Ok(vec![SHARED]));
+    world.disk(SHARED).content = StorageContent::Nothing;
+    assert_eq!(write(&mut world), Ok(vec![SHARED]));
+}
