@@ -27,6 +27,8 @@ pub struct StorageNeeds {
     pub inputs: Vec<PinnedInput>,
     /// The master's listings that workers must confirm.
     pub listings: Listings,
+    /// Whether workers must confirm the versions of `inputs` even without listings, because no client chose them.
+    pub confirms_versions: bool,
     /// The directory or URL of the dataset that the job writes, with a trailing slash.
     pub output: Option<String>,
 }
@@ -52,6 +54,7 @@ impl StorageNeeds {
         Self {
             inputs,
             listings: spec.listings.clone(),
+            confirms_versions: false,
             output: spec.sink.as_ref().map(|sink| normalized_dir(&sink.folder)),
         }
     }
@@ -261,6 +264,8 @@ pub enum StorageProblem {
     Unconfirmed,
     /// The worker finds other files at the path than the master did when it resolved the job's tables.
     OtherListing,
+    /// The input was modified later than its pinned version.
+    NewerVersion,
 }
 
 impl fmt::Display for StorageProblem {
@@ -269,6 +274,9 @@ impl fmt::Display for StorageProblem {
             Self::NotConfigured(key) => write!(f, "it is not in {key:.40} of that worker"),
             Self::Missing => f.write_str("it does not exist there; check the mount"),
             Self::OtherVersion => f.write_str("it has another version there than at the master; check the mount"),
+            Self::NewerVersion => {
+                f.write_str("it has another version there than at the master, a newer one; check both mounts")
+            }
             Self::Denied(reason) | Self::Link(reason) | Self::BadPath(reason) | Self::Io(reason) => {
                 write!(f, "{reason:.400}")
             }

@@ -32,13 +32,20 @@ pub(super) struct InputCheck {
 
 /// Returns whether the problem may lie with the input rather than the worker.
 fn may_be_change(problem: &StorageProblem) -> bool {
-    matches!(problem, StorageProblem::Missing | StorageProblem::OtherVersion)
+    matches!(problem, StorageProblem::Missing | StorageProblem::OtherVersion | StorageProblem::NewerVersion)
 }
 
 impl InputCheck {
-    pub(super) fn start(id: CheckId, sample: Vec<PinnedInput>, listings: Listings, context: &mut ProbeContext) -> Self {
-        let path = sample.first().map(|input| input.path().to_owned()).or_else(|| listings.keys().next().cloned());
-        let vote = (!listings.is_empty()).then(|| Box::new(ListingVote::new(context.probe_id(id, 0), listings)));
+    /// Starts the check. With `listings`, even empty ones, workers also vote on what the master found.
+    pub(super) fn start(
+        id: CheckId,
+        sample: Vec<PinnedInput>,
+        listings: Option<Listings>,
+        context: &mut ProbeContext,
+    ) -> Self {
+        let path =
+            sample.first().map(|input| input.path().to_owned()).or_else(|| listings.as_ref()?.keys().next().cloned());
+        let vote = listings.map(|listings| Box::new(ListingVote::new(context.probe_id(id, 0), listings)));
         let (suspects, asked, error, verdicts) = Default::default();
         let mut check = Self { id, path: path.unwrap_or_default(), sample, vote, suspects, asked, error, verdicts };
         for worker in Vec::from_iter(context.workers.keys().copied()) {
@@ -107,7 +114,11 @@ impl InputCheck {
         self.asked.remove(&from);
         let ProbedNode::Worker(worker) = from else { return self.master_answered(fault, context) };
         let Some((input, problem)) = fault else { return self.pass(worker, context) };
-        self.vote.iter_mut().for_each(|vote| vote.forget(worker));
+        match &mut self.vote {
+            Some(vote) if may_be_change(&problem) => vote.add_lacking(worker, problem == StorageProblem::NewerVersion),
+            Some(vote) => vote.forget(worker),
+            None => {}
+        }
         let mut finding = CheckFailure::new(input.path(), problem);
         let asks_master = may_be_change(&finding.problem);
         finding.is_shown = !asks_master || self.verdicts.faults.get(&worker) == Some(&finding);
@@ -130,7 +141,7 @@ impl InputCheck {
         let path = input.path();
         let changed = |what| format!("{path:.300}: {what} after the job was submitted");
         self.error = match (&input, problem) {
-            (_, StorageProblem::OtherVersion) => Some((Code::TableChanged, changed("the file was written to"))),
+            (_, StorageProblem::OtherVersion | StorageProblem::NewerVersion) => Some((Code::TableChanged, changed("the file was written to"))),
             (PinnedInput::Object(_), _) => Some((Code::TableChanged, changed("the object was deleted"))),
             // Do not fail the job yet: the master may have lost its own mount, and some worker may still find the
             // input.

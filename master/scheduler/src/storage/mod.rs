@@ -216,7 +216,8 @@ impl StorageChecks {
         }
     }
 
-    fn start_job(&mut self, job: JobId, StorageNeeds { inputs, listings, output }: StorageNeeds) {
+    fn start_job(&mut self, job: JobId, needs: StorageNeeds) {
+        let StorageNeeds { inputs, listings, confirms_versions, output } = needs;
         self.forget_job(job);
         let reads = !inputs.is_empty() || !listings.is_empty();
         if !reads && output.is_none() {
@@ -224,6 +225,7 @@ impl StorageChecks {
         }
         self.context.schedule(SchedulerEvent::JobRestricted { job });
         let owner = CheckOwner::Job(job);
+        let listings = (confirms_versions || !listings.is_empty()).then_some(listings);
         let input = reads
             .then(|| self.add(owner, |id, context| Check::Input(InputCheck::start(id, inputs, listings, context))));
         let output =
@@ -309,7 +311,7 @@ impl StorageChecks {
             // The job has no input check any more, but a later stage reads the input again to recompute lost runs.
             (StorageFault::Input(input, _), None) => {
                 let start =
-                    |id, context: &mut _| Check::Input(InputCheck::start(id, vec![input.clone()], [].into(), context));
+                    |id, context: &mut _| Check::Input(InputCheck::start(id, vec![input.clone()], None, context));
                 let id = self.add(CheckOwner::Job(job), start);
                 self.jobs.entry(job).and_modify(|state| state.input = Some(id));
                 Some(id)
@@ -448,7 +450,7 @@ impl StorageChecks {
             ));
         }
         if self.vote_of(job).is_some() {
-            parts.push("the master listed the job's files, so check its mounts too, then use `quipu job retry`".into());
+            parts.push("the master listed the job's files, so check its mounts too, then submit the job again".into());
         }
         format!("no worker can run job {}: {}", job.owner(), parts.join("; "))
     }

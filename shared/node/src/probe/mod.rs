@@ -63,7 +63,11 @@ impl ProbedStorage {
                 let file = file.map_err(|error| file_problem(error, "cluster.shared_paths"))?;
                 let facts = file.metadata().map_err(io_problem)?;
                 let found = FileVersion::from_stat(facts.len(), facts.mtime(), facts.mtime_nsec());
-                if version.is_none_or(|version| version == found) { Ok(()) } else { Err(StorageProblem::OtherVersion) }
+                match version.filter(|pinned| *pinned != found) {
+                    None => Ok(()),
+                    Some(pinned) if pinned.modified_us < found.modified_us => Err(StorageProblem::NewerVersion),
+                    Some(_) => Err(StorageProblem::OtherVersion),
+                }
             }
             PinnedInput::Object(object) => {
                 if self.checks_urls {

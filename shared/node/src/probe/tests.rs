@@ -88,6 +88,7 @@ fn input_must_match_pinned_version() {
         storage(root.path()).read(vec![PinnedInput::File { path, version }]).map(|(_, problem)| problem)
     };
     assert_eq!(problem("a", None), None);
-    assert_eq!(problem("a", Some(FileVersion { bytes: 1, modified_us: 1 })), Some(StorageProblem::OtherVersion));
+    assert_eq!(problem("a", Some(FileVersion { bytes: 1, modified_us: 1 })), Some(StorageProblem::NewerVersion));
+    assert_eq!(problem("a", Some(FileVersion { bytes: 1, modified_us: i64::MAX })), Some(StorageProblem::OtherVersion));
     assert_eq!(problem("b", None), Some(StorageProblem::Missing));
 }

@@ -51,6 +51,11 @@ impl DispatcherState {
             let mut needs = StorageNeeds::from_spec(spec);
             if has_run {
                 needs.listings.clear();
+            } else if let Some(entry) = self.ctx.job(id) {
+                let view = entry.view();
+                let is_resolved_here =
+                    view.schedule.is_some() || view.retry_of.is_some() || !spec.queue.after.is_empty();
+                needs.confirms_versions = is_resolved_here && spec.reads_shared_file();
             }
             if !writes {
                 needs.output = None;

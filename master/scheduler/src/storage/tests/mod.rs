@@ -495,3 +495,26 @@ fn old_copy_on_the_master_is_ignored_once_storage_is_accepted() {
     world.disk(SHARED).content = StorageContent::Nothing;
     assert_eq!(write(&mut world), Ok(vec![SHARED]));
 }
+
+#[test]
+fn worker_without_the_pinned_files_votes_only_with_evidence() {
+    use StorageProblem::{Missing, NewerVersion, OtherVersion};
+    let runs = |(problem, files, [agreeing, lacking]): (_, u32, [usize; 2])| {
+        let (same, other) = (listing(1, [1, 1]), Site { read_problem: Some(problem), ..listing(1, [1, files]) });
+        read(&mut cluster(same.clone(), &[vec![other; lacking], vec![same; agreeing]].concat())).is_ok()
+    };
+    let won = [(OtherVersion, 1, [1, 4]), (Missing, 0, [1, 20]), (NewerVersion, 1, [1, 1]), (Missing, 2, [20, 8])];
+    assert_eq!(won.map(runs), [true; 4]);
+    let lost = [(NewerVersion, 1, [1, 4]), (OtherVersion, 2, [1, 2]), (Missing, 2, [1, 4]), (Missing, 2, [8, 20])];
+    assert_eq!(lost.map(runs), [false; 4]);
+}
+
+#[test]
+fn workers_with_a_newer_single_file_outvote_the_master() {
+    let newer = lacking_input(StorageProblem::NewerVersion);
+    let mut world = without_master(&[Site::on(SHARED), newer.clone(), newer]);
+    assert_eq!(read(&mut world), Ok(Vec::new()), "a client chose the version");
+    world.confirms_versions = true;
+    let (_, message) = read(&mut world).unwrap_err();
+    assert!(message.ends_with("check its mounts too, then submit the job again"), "{message}");
+}

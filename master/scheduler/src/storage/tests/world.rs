@@ -93,6 +93,7 @@ pub(super) struct World {
     pub sites: BTreeMap<ProbedNode, Site>,
     pub runs: BTreeMap<JobId, Run>,
     pub master_probes: u64,
+    pub confirms_versions: bool,
     /// Messages in flight, by delivery time and serial number.
     messages: BTreeMap<(Millis, u64), (ProbedNode, Message)>,
     /// When the last message to or from each node arrives. Links keep the order.
@@ -117,6 +118,7 @@ impl World {
             sites: [(ProbedNode::Master, site)].into(),
             dir: DIR,
             master_probes: 0,
+            confirms_versions: false,
             serial: 0,
             connections: 0,
             roots,
@@ -174,6 +176,7 @@ impl World {
         let needs = StorageNeeds {
             inputs: Vec::from_iter(reads.then(input)),
             listings,
+            confirms_versions: self.confirms_versions,
             output: writes.then(|| self.dir.into()),
         };
         let job = JobId(self.runs.len() as u64 + 1);
