@@ -27,7 +27,7 @@ pub(crate) fn probed(storage: &SharedStorage) -> ProbedStorage {
 pub(crate) fn guarded(
     task: &ShardTask,
     storage: &Arc<SharedStorage>,
-    execute: impl FnOnce() -> Result<ProgramOutput, AttemptFailure>,
+    execute: impl Fn() -> Result<ProgramOutput, AttemptFailure>,
 ) -> Result<ProgramOutput, AttemptFailure> {
     // An embedded worker needs no check, because it shares its master's storage.
     if storage.folders == SharedDirs::Any {
@@ -61,7 +61,15 @@ pub(crate) fn guarded(
     };
     check_mount()?;
     check_mark()?;
-    let result = execute();
+    let mut result = execute();
+    if result.as_ref().is_err_and(|failure| failure.code == Some(Code::TableChanged)) {
+        // The file system may have cached an earlier version of a file. The probe refreshes that cache.
+        let mut files = inputs_of(task, storage);
+        files.retain(|input| matches!(input, PinnedInput::File { .. }));
+        if !files.is_empty() && own.read(files).is_none() {
+            result = execute();
+        }
+    }
     check_mount()?;
     if result.is_ok() {
         check_mark()?;

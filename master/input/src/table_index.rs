@@ -10,7 +10,7 @@ use quipu_calc::table::columnar::{ColumnarFile, Packing, ShardColumns, Source};
 use quipu_calc::table::dataset::range_index::BlockStart;
 use quipu_calc::table::{RecordIndex, RecordIndexer, TableError, TableFile};
 use quipu_master_store::upload_names::is_upload_name;
-use quipu_node::files::{SharedFileError, open_below};
+use quipu_node::files::{SharedFileError, open_below, retry_revalidated};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::{FileVersion, TableSchema};
 use std::fs::File;
@@ -47,6 +47,10 @@ pub struct TableLocation {
 impl TableLocation {
     /// Opens the file, expecting the version that it had when its job was submitted.
     pub fn open(&self) -> Result<TableFile, ServiceError> {
+        retry_revalidated(&self.path, || self.open_once())
+    }
+
+    fn open_once(&self) -> Result<TableFile, ServiceError> {
         let name = name_of(&self.path);
         let file = match &self.dir {
             Some(dir) => open_below(dir, &self.path).map_err(|error| shared_file_error(&error))?,

@@ -157,6 +157,15 @@ pub fn revalidate(path: &Path) {
     let _ = std::fs::hard_link("/", path.components().as_path());
 }
 
+/// Calls `open`, which expects one version of the file at `path`. After an error, [revalidates](revalidate) the path and
+/// calls it once more.
+pub fn retry_revalidated<T, E>(path: &Path, open: impl Fn() -> Result<T, E>) -> Result<T, E> {
+    open().or_else(|_| {
+        revalidate(path);
+        open()
+    })
+}
+
 /// Opens a file for reading, provided that the path and all its links stay below `dir`.
 pub fn open_below(dir: &Path, path: &Path) -> Result<File, SharedFileError> {
     let name = || path.display().to_string();

@@ -11,7 +11,7 @@ use quipu_calc::program::CompileError;
 use quipu_calc::totals::{bound_total, has_earlier_pass};
 use quipu_dataset::{Cancel, SharedStorage, try_listings};
 use quipu_node::config::{Config, LimitsConfig};
-use quipu_node::files::SharedDirs;
+use quipu_node::files::{SharedDirs, revalidate};
 use quipu_node::objects::{ObjectStores, SharedUrls};
 use quipu_spec::error::{Code, ErrorKind, ServiceError};
 use quipu_spec::evaluation::FormulaLimits;
@@ -143,6 +143,9 @@ pub fn resolve_shared(spec: &mut JobSpec, access: &TableAccess) -> Result<Vec<St
         cancel: Cancel::default(),
         observer: if is_strict { Arc::new(StrictWarnings(warnings.clone())) } else { warnings.clone() },
     };
+    // The file system's cache may still describe a file that another machine has replaced.
+    let paths = sources.tables().flat_map(|table| &table.paths).filter(|path| path.is_absolute());
+    paths.take(LISTINGS_MAX).for_each(|path| revalidate(path));
     let tables = opener.resolve(&mut resolved, &sources, &ResolveHints::default()).map_err(on_master)?;
     let listed = sources.table.iter().flat_map(|table| table.paths.iter().rev()).filter(|path| access.is_listed(path));
     let listed = sources.lookups.values().flat_map(|table| &table.paths).chain(listed);

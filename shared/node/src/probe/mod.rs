@@ -9,7 +9,7 @@ mod tests;
 pub use mounts::mounts_holding;
 pub use prober::Prober;
 
-use crate::files::{SharedDirs, SharedFileError};
+use crate::files::{SharedDirs, SharedFileError, revalidate};
 use crate::objects::{ListScope, ObjectError, ObjectStores, ObjectUrl, bucket_mount, concurrently, is_url};
 use directory::OutputDirectory;
 use quipu_spec::job::FileVersion;
@@ -53,7 +53,18 @@ impl ProbedStorage {
     /// Checks that each input can be read in its pinned version. Returns the first input that cannot, together with the
     /// problem.
     pub fn read(&self, inputs: Vec<PinnedInput>) -> Option<(PinnedInput, StorageProblem)> {
-        inputs.into_iter().find_map(|input| self.open(&input).err().map(|problem| (input, problem)))
+        inputs.into_iter().find_map(|input| self.open_current(&input).err().map(|problem| (input, problem)))
+    }
+
+    /// Like [`Self::open`], but rules out that another version comes from the file system's cache.
+    fn open_current(&self, input: &PinnedInput) -> Result<(), StorageProblem> {
+        match (self.open(input), input) {
+            (Err(StorageProblem::OtherVersion | StorageProblem::NewerVersion), PinnedInput::File { path, .. }) => {
+                revalidate(Path::new(path));
+                self.open(input)
+            }
+            (opened, _) => opened,
+        }
     }
 
     fn open(&self, input: &PinnedInput) -> Result<(), StorageProblem> {
