@@ -4,7 +4,7 @@
 use super::DispatcherState;
 use crate::dispatcher::{Context, DispatcherMessage};
 use quipu_api::detail::{AttemptOutcome, StorageFaultView};
-use quipu_api::service::ServiceError;
+use quipu_api::service::{Code, ServiceError};
 use quipu_dataset::listings;
 use quipu_master_store::command::Command;
 use quipu_master_store::record::MountRecord;
@@ -15,6 +15,7 @@ use quipu_scheduler::SchedulerEvent;
 use quipu_scheduler::storage::{ProbedNode, StorageChecks, StorageEffect, StorageEvent, TICK_MS};
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::job::JobSpec;
+use quipu_spec::stage::Stage;
 use quipu_spec::storage::{StorageFault, StorageNeeds, normalized_dir};
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,7 +109,13 @@ impl DispatcherState {
                 });
             }
             StorageEffect::Schedule(event) => self.step(event),
-            StorageEffect::FailJob { job, code, message } => {
+            StorageEffect::FailJob { job, mut code, message } => {
+                // Write access may come back, so an abort is repeated later unless the job's end waits for it.
+                let is_cleanup =
+                    Stage::from_id(job) == Some(Stage::Abort) && self.outputs.explain(job.owner()).is_none();
+                if is_cleanup && code == Code::UrlNotAllowed {
+                    code = Code::StorageUnavailable;
+                }
                 if self.core.job_counts(job).is_some() || !self.stages_of(job).is_empty() {
                     self.fail_job(job, ServiceError::new(code, message));
                 }
