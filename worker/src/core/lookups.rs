@@ -46,6 +46,7 @@ pub(super) struct LookupCache {
 struct LookupFetch {
     lease: Lease,
     namespace: Namespace,
+    name: String,
     lookup: JobLookup,
     /// The table's offset in the concatenation of its job's lookup tables.
     start: u64,
@@ -121,7 +122,7 @@ impl LookupCache {
     fn supply(&mut self, task: &mut ShardTask) -> Option<WorkerEvent> {
         let spec = Arc::clone(&task.job.spec);
         let namespace = &spec.queue.namespace;
-        for lookup in spec.lookups.values().skip(task.lookups.len()) {
+        for (name, lookup) in spec.lookups.iter().skip(task.lookups.len()) {
             if let Some(loaded) = self.find(namespace, lookup) {
                 task.lookups.push(loaded);
                 continue;
@@ -135,6 +136,7 @@ impl LookupCache {
             self.fetches.push(LookupFetch {
                 lease: task.lease,
                 namespace: namespace.clone(),
+                name: name.clone(),
                 lookup: lookup.clone(),
                 start: task.lookups.iter().map(|loaded| loaded.lookup().table.bytes).sum(),
                 bytes: BytesMut::new(),
@@ -195,14 +197,17 @@ impl LookupCache {
         if !chunk.is_empty() && (fetch.bytes.len() as u64) < fetch.lookup.table.bytes {
             return Some(fetch.request());
         }
-        let LookupFetch { namespace, lookup, bytes, hasher, .. } = self.fetches.swap_remove(index);
+        let LookupFetch { namespace, name, lookup, bytes, hasher, .. } = self.fetches.swap_remove(index);
+        let described = |problem: &str| match &lookup.table.path {
+            Some(path) => format!("lookup {name:.100} ({path:.300}): {problem}; check the file and the master's mount"),
+            None => format!("lookup {name:.100}: {problem}"),
+        };
         if chunk.is_empty() {
-            let reason =
-                format!("the master cannot read byte {} of a lookup; was it replaced or removed?", bytes.len());
+            let reason = described(&format!("the master cannot read byte {}", bytes.len()));
             return Some(WorkerEvent::ShardFailed { lease, reason, code: None });
         }
         if hasher.finalize().to_hex().as_str() != lookup.table.digest {
-            let reason = "the table of a lookup does not have the digest that its job names".into();
+            let reason = described("its content has changed since the job was planned");
             return Some(WorkerEvent::ShardFailed { lease, reason, code: Some(Code::TableChanged.into()) });
         }
         self.kept.push_back((namespace, Arc::new(LoadedLookup::new(lookup, bytes.freeze()))));

@@ -59,6 +59,7 @@ fn refetched_lookup_table_with_a_wrong_digest_is_rejected() {
     deliver(&mut bench, 1, 0, b"v\n2\n");
     let (sent, changed) = (bench.sent(), Some(Code::TableChanged.into()));
     assert!(matches!(&sent[..], [WorkerEvent::ShardFailed { code, .. }] if *code == changed), "{sent:?}");
+    assert!(format!("{sent:?}").contains("lookup l: its content has changed"), "{sent:?}");
     assert!(bench.executed.is_empty());
 }
 
