@@ -12,6 +12,9 @@ const FILES_SAMPLED_MAX: usize = 16;
 /// Maximum number of objects that a worker checks before its first shard. Each check costs a request.
 const OBJECTS_SAMPLED_MAX: usize = 1;
 
+/// Maximum number of mount points inside a dataset that a probe or a lease names.
+pub const NESTED_MOUNTS_MAX: usize = 256;
+
 /// The path, relative to a dataset, of the file that an operator creates to confirm that the dataset is on the intended
 /// storage.
 pub const ACCEPT_FILE: &str = "_quipu/accept-storage";
@@ -31,6 +34,8 @@ pub struct StorageNeeds {
     pub confirms_versions: bool,
     /// The directory or URL of the dataset that the job writes, with a trailing slash.
     pub output: Option<String>,
+    /// The master's [nested mounts](ProbeFindings::nested_mounts) in `output`.
+    pub nested_mounts: Vec<String>,
 }
 
 impl StorageNeeds {
@@ -55,6 +60,7 @@ impl StorageNeeds {
             inputs,
             listings: spec.listings.clone(),
             confirms_versions: false,
+            nested_mounts: Vec::new(),
             output: spec.sink.as_ref().map(|sink| normalized_dir(&sink.folder)),
         }
     }
@@ -210,6 +216,8 @@ pub struct ProbeFindings {
     pub content: StorageContent,
     /// Whether the [`ACCEPT_FILE`] exists.
     pub is_accepted: bool,
+    /// The mount points inside the dataset, relative to it, with a trailing slash.
+    pub nested_mounts: Vec<String>,
 }
 
 /// The datasets at a path. An unmounted mount point has none.

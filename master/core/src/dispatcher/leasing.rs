@@ -159,7 +159,11 @@ impl Leasing<'_> {
 
     fn proof_of(&self, id: JobId, worker: WorkerId) -> Option<Box<OutputProof>> {
         let mount = self.storage.mount_of(id, worker)?.clone();
-        Some(Box::new(OutputProof { mount, mark: self.storage.mark_of(id, worker) }))
+        Some(Box::new(OutputProof {
+            mount,
+            mark: self.storage.mark_of(id, worker),
+            nested_mounts: self.storage.nested_mounts(id),
+        }))
     }
 
     fn offer_lookups(&self, entry: &JobEntry, worker: WorkerId, lease: Lease) {

@@ -217,7 +217,7 @@ impl StorageChecks {
     }
 
     fn start_job(&mut self, job: JobId, needs: StorageNeeds) {
-        let StorageNeeds { inputs, listings, confirms_versions, output } = needs;
+        let StorageNeeds { inputs, listings, confirms_versions, output, nested_mounts } = needs;
         self.forget_job(job);
         let reads = !inputs.is_empty() || !listings.is_empty();
         if !reads && output.is_none() {
@@ -228,8 +228,9 @@ impl StorageChecks {
         let listings = (confirms_versions || !listings.is_empty()).then_some(listings);
         let input = reads
             .then(|| self.add(owner, |id, context| Check::Input(InputCheck::start(id, inputs, listings, context))));
-        let output =
-            output.map(|dir| self.add(owner, |id, context| Check::Output(OutputCheck::start(id, dir, context))));
+        let output = output.map(|dir| {
+            self.add(owner, |id, context| Check::Output(OutputCheck::start(id, dir, nested_mounts, context)))
+        });
         self.jobs.insert(job, CheckedJob { input, output, ..CheckedJob::default() });
     }
 
@@ -492,6 +493,14 @@ impl StorageChecks {
     pub fn mark_of(&self, id: JobId, worker: WorkerId) -> Option<(ProbeId, u64)> {
         let (_, Check::Output(check)) = self.checks.get(&self.job(id)?.output?)? else { return None };
         Some((check.proof_of(worker)?, worker.0))
+    }
+
+    /// For a commit stage, returns the directories of its dataset that are mount points on some node.
+    pub fn nested_mounts(&self, id: JobId) -> Vec<String> {
+        match (Stage::from_id(id), self.job(id).and_then(|state| self.checks.get(&state.output?))) {
+            (Some(Stage::Commit), Some((_, Check::Output(check)))) => check.nested_mounts.iter().cloned().collect(),
+            _ => Vec::new(),
+        }
     }
 
     /// Describes which workers a job cannot use, and why.

@@ -14,7 +14,9 @@ use super::context::{ANSWER_TIMEOUT_MS, CheckFailure, CheckId, ProbeContext, Pro
 use super::views::{SharedView, ViewChoice, Views, is_bucket};
 use crate::types::Millis;
 use quipu_spec::ids::WorkerId;
-use quipu_spec::storage::{Mount, ProbeAnswer, ProbeFindings, ProbeId, ProbeMark, ProbeRequest, StorageProblem};
+use quipu_spec::storage::{
+    Mount, NESTED_MOUNTS_MAX, ProbeAnswer, ProbeFindings, ProbeId, ProbeMark, ProbeRequest, StorageProblem,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum duration of one phase of a probe round, even if no node has answered.
@@ -127,12 +129,14 @@ pub(super) struct OutputCheck {
     /// Whether some of the job's files went to a different object store. A second node must then confirm that a worker
     /// sees the right store.
     needs_second_node: bool,
+    /// The mount points that the master, or a worker on the chosen storage, has had inside the dataset.
+    pub nested_mounts: BTreeSet<String>,
     pub verdicts: Verdicts,
 }
 
 impl OutputCheck {
-    pub(super) fn start(id: CheckId, dir: String, context: &mut ProbeContext) -> Self {
-        Self::new(id, dir.clone(), dir, true, context)
+    pub(super) fn start(id: CheckId, dir: String, nested_mounts: Vec<String>, context: &mut ProbeContext) -> Self {
+        Self { nested_mounts: BTreeSet::from_iter(nested_mounts), ..Self::new(id, dir.clone(), dir, true, context) }
     }
 
     /// Checks a configured directory without a job. Reports faults only on evidence that the directory itself is
@@ -155,6 +159,7 @@ impl OutputCheck {
             proofs: BTreeMap::new(),
             uncleaned: Vec::new(),
             needs_second_node: false,
+            nested_mounts: BTreeSet::new(),
             verdicts,
         };
         check.repeat(context);
@@ -359,6 +364,13 @@ impl OutputCheck {
         let used =
             chosen.filter(|view| view.has_writer && (self.has_job || (view.is_certain() && !views.is_doubted(view))));
         if let Some(view) = used {
+            for point in
+                view.nodes.iter().filter_map(|node| round.reports.get(node)).flat_map(|found| &found.nested_mounts)
+            {
+                if self.nested_mounts.len() < NESTED_MOUNTS_MAX && point.len() <= MOUNT_BYTES_MAX {
+                    self.nested_mounts.insert(point.clone());
+                }
+            }
             // Do not record the mount of a worker that cannot write: it created no marker file, so no other node has
             // confirmed its mount.
             let proven =

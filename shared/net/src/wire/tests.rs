@@ -227,7 +227,11 @@ fn commands() -> Vec<WorkerCommand> {
         runs: std::mem::take(&mut runs),
         deadline_ms: Some(5),
         trace: Some(TraceParent { trace_id: 1, parent_id: 2, flags: 1 }),
-        proof: Some(Box::new(OutputProof { mount: mount(), mark: Some((ProbeId(1), 300)) })),
+        proof: Some(Box::new(OutputProof {
+            mount: mount(),
+            mark: Some((ProbeId(1), 300)),
+            nested_mounts: vec!["p".into()],
+        })),
     }));
     commands.extend([
         WorkerCommand::CancelAttempt { lease: LEASE },
@@ -310,8 +314,13 @@ fn events() -> Vec<WorkerEvent> {
     let rows = Payload::Inline(Bytes::from_static(b"rows"));
     let probed = |answer| WorkerEvent::StorageProbed { probe: ProbeId(1), answer };
     let listing = ListingDigest { groups: [(1, (2, 300))].into(), mounts: 7, is_network: true };
-    let findings =
-        ProbeFindings { seen: vec![MARK], mount: mount(), content: StorageContent::Dataset, is_accepted: true };
+    let findings = ProbeFindings {
+        seen: vec![MARK],
+        mount: mount(),
+        content: StorageContent::Dataset,
+        is_accepted: true,
+        nested_mounts: vec!["p".into()],
+    };
     vec![
         WorkerEvent::Joined(hello.clone()),
         WorkerEvent::ShardAccepted(LEASE),

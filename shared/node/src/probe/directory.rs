@@ -87,6 +87,10 @@ impl<'a> OutputDirectory<'a> {
         mounts::mount_of(&self.directory, &self.path).map_err(io_problem)
     }
 
+    pub(super) fn nested_mounts(&self) -> Vec<String> {
+        fs::canonicalize(self.dir).map(|dir| mounts::nested_mounts(&dir)).unwrap_or_default()
+    }
+
     pub(super) fn has_mark(&self, levels_up: u32, name: &str) -> bool {
         mark_path(self.dir, levels_up, name).is_some_and(|path| self.exists(&path))
     }

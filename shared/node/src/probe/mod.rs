@@ -6,7 +6,7 @@ mod prober;
 #[cfg(test)]
 mod tests;
 
-pub use mounts::mounts_holding;
+pub use mounts::{mounts_holding, nested_mounts};
 pub use prober::Prober;
 
 use crate::files::{SharedDirs, SharedFileError, revalidate};
@@ -164,7 +164,7 @@ impl ProbedStorage {
         if self.mount(dir)? != mount {
             return Err(StorageProblem::Remounted);
         }
-        Ok(ProbeFindings { seen, mount, content, is_accepted })
+        Ok(ProbeFindings { seen, mount, content, is_accepted, nested_mounts: directory.nested_mounts() })
     }
 
     fn look_in_bucket(
@@ -194,6 +194,7 @@ impl ProbedStorage {
             mount: bucket_mount(dir)?,
             content: if has_manifest? { StorageContent::Dataset } else { StorageContent::Nothing },
             is_accepted: is_accepted?,
+            nested_mounts: Vec::new(),
         })
     }
 

@@ -1,7 +1,7 @@
 //! Identifies the mount that holds an open directory, from `/proc/self/mountinfo`.
 
 use crate::files::MountId;
-use quipu_spec::storage::Mount;
+use quipu_spec::storage::{Mount, NESTED_MOUNTS_MAX};
 use std::collections::BTreeMap;
 use std::ffi::c_ulong;
 use std::fs::{self, File};
@@ -33,6 +33,10 @@ const NETWORK_TYPES: [&str; 16] = [
 /// One line of the mount table.
 #[derive(Debug, PartialEq)]
 struct MountLine<'a> {
+    id: &'a str,
+    parent: &'a str,
+    /// The major and minor number of the file system.
+    number: &'a str,
     /// The directory within the file system that is the root of this mount.
     root: &'a str,
     point: &'a str,
@@ -46,8 +50,17 @@ fn find_line<'a>(table: &'a str, id: &str) -> Option<MountLine<'a>> {
 
 fn parse_line(line: &str) -> Option<MountLine<'_>> {
     let (head, tail) = line.split_once(" - ")?;
-    let (mut head, mut tail) = (head.split(' ').skip(3), tail.split(' '));
-    Some(MountLine { root: head.next()?, point: head.next()?, kind: tail.next()?, device: tail.next()? })
+    let (mut head, mut tail) = (head.split(' '), tail.split(' '));
+    let (id, parent, number) = (head.next()?, head.next()?, head.next()?);
+    Some(MountLine {
+        id,
+        parent,
+        number,
+        root: head.next()?,
+        point: head.next()?,
+        kind: tail.next()?,
+        device: tail.next()?,
+    })
 }
 
 /// Returns the mount of `directory`, which was opened by `path`.
@@ -75,10 +88,34 @@ pub fn mounts_holding(paths: &[PathBuf]) -> Vec<Mount> {
     BTreeMap::from_iter(used).into_iter().map(|(point, line)| describe(line, id(point), point, point)).collect()
 }
 
+/// Returns the mount points below the canonical path `dir`, relative to it and with a trailing slash. A URL has none.
+/// Does not access the directory.
+pub fn nested_mounts(dir: &Path) -> Vec<String> {
+    if !dir.is_absolute() {
+        return Vec::new();
+    }
+    nested_in(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo").unwrap_or_default()), dir)
+}
+
+fn nested_in(table: &str, dir: &Path) -> Vec<String> {
+    let path = |field: &str| PathBuf::from(field.replace("\\040", " "));
+    let lines = || table.lines().filter_map(parse_line);
+    let outer = lines().filter(|line| dir.starts_with(path(line.point))).max_by_key(|line| line.point.len());
+    let Some(outer) = outer else { return Vec::new() };
+    let nested = lines().filter(|line| line.parent == outer.id).filter_map(|line| {
+        let point = path(line.point);
+        let below = point.strip_prefix(dir).ok()?;
+        // A directory that is bound onto itself has the same files without the mount.
+        let covered = path(outer.root).join(point.strip_prefix(path(outer.point)).ok()?);
+        (line.number != outer.number || path(line.root) != covered).then(|| format!("{}/", below.display()))
+    });
+    nested.take(NESTED_MOUNTS_MAX).collect()
+}
+
 /// Converts a line of the mount table to a `Mount`. `resolved` is `path` with its symbolic links resolved, since a
 /// configured directory may contain links.
 fn describe(line: &MountLine<'_>, file_system: c_ulong, path: &Path, resolved: &Path) -> Mount {
-    let MountLine { root, point, kind, device } = *line;
+    let MountLine { root, point, kind, device, .. } = *line;
     let levels = resolved.components().count().saturating_sub(Path::new(point).components().count());
     let point = path.ancestors().nth(levels).unwrap_or(Path::new("/")).display().to_string();
     let is_network = NETWORK_TYPES.contains(&kind);
@@ -105,6 +142,17 @@ mod tests {
     fn mount(id: &str, path: &str, resolved: &str) -> (String, String, bool) {
         let mount = describe(&find_line(TABLE, id).unwrap(), 0xabc, path.as_ref(), resolved.as_ref());
         (mount.point, mount.source, mount.is_network)
+    }
+
+    #[test]
+    fn nested_mounts_are_those_that_show_other_files() {
+        let nested = "\
+230 220 0:60 / /mnt/results/d/k=a\\040b rw - tmpfs none rw
+231 220 0:52 /d/k=same /mnt/results/d/k=same rw - nfs4 filer:/export rw
+232 22 0:61 / /mnt/results/d/k=hidden rw - tmpfs none rw
+233 220 0:62 / /mnt/results/d2/k=1 rw - tmpfs none rw
+";
+        assert_eq!(nested_in(&format!("{TABLE}{nested}"), "/mnt/results/d/".as_ref()), ["k=a b/"]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use quipu_master_store::command::Command;
 use quipu_master_store::record::MountRecord;
 use quipu_net::wire::{Lease, WorkerCommand};
 use quipu_node::files::SharedDirs;
-use quipu_node::probe::{ProbedStorage, Prober};
+use quipu_node::probe::{ProbedStorage, Prober, nested_mounts};
 use quipu_scheduler::SchedulerEvent;
 use quipu_scheduler::storage::{ProbedNode, StorageChecks, StorageEffect, StorageEvent, TICK_MS};
 use quipu_spec::ids::{JobId, WorkerId};
@@ -61,6 +61,8 @@ impl DispatcherState {
             if !writes {
                 needs.output = None;
             }
+            // The master is not probed for every job, and reading its mount table cannot hang.
+            needs.nested_mounts = needs.output.as_ref().map(|dir| nested_mounts(dir.as_ref())).unwrap_or_default();
             self.step_storage(StorageEvent::JobStarted { job: id, needs });
         }
     }

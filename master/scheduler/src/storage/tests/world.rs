@@ -177,6 +177,7 @@ impl World {
             inputs: Vec::from_iter(reads.then(input)),
             listings,
             confirms_versions: self.confirms_versions,
+            nested_mounts: Vec::new(),
             output: writes.then(|| self.dir.into()),
         };
         let job = JobId(self.runs.len() as u64 + 1);
@@ -306,7 +307,13 @@ impl World {
                     seen.truncate(1);
                 }
                 let Disk { content, is_accepted, .. } = *self.disk(site.disk);
-                ProbeAnswer::Look(Ok(ProbeFindings { seen, mount: site.mount(), content, is_accepted }))
+                ProbeAnswer::Look(Ok(ProbeFindings {
+                    seen,
+                    mount: site.mount(),
+                    content,
+                    is_accepted,
+                    nested_mounts: Vec::new(),
+                }))
             }
             ProbeRequest::Clean { is_accepted, .. } => {
                 let ProbedNode::Worker(worker) = node else { unreachable!("a master has no mark") };
