@@ -16,7 +16,7 @@ use quipu_scheduler::storage::{ProbedNode, StorageChecks, StorageEffect, Storage
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::job::JobSpec;
 use quipu_spec::stage::Stage;
-use quipu_spec::storage::{StorageFault, StorageNeeds, normalized_dir};
+use quipu_spec::storage::{PinnedInput, StorageFault, StorageNeeds, normalized_dir};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,7 +56,8 @@ impl DispatcherState {
                 let view = entry.view();
                 let is_resolved_here =
                     view.schedule.is_some() || view.retry_of.is_some() || !spec.queue.after.is_empty();
-                needs.confirms_versions = is_resolved_here && spec.reads_shared_file();
+                let reads_files = needs.inputs.iter().any(|input| matches!(input, PinnedInput::File { .. }));
+                needs.confirms_versions = is_resolved_here && reads_files;
             }
             if !writes {
                 needs.output = None;
