@@ -125,7 +125,7 @@ fn check_nested_mounts(
         |point: &&String| changed.iter().flat_map(|run| &run.files).any(|file| file.path.starts_with(*point));
     let Some(point) = points.iter().find(is_changed) else { return Ok(()) };
     let reason = format!(
-        "write {dir:.300}{point:.200}: on the master or a worker, it is on another mount than the dataset's \
+        "write {dir:.300}{point:.200}: on the master or most workers, it is on another mount than the dataset's \
          `_quipu/`, so nothing was committed"
     );
     Err(AttemptFailure::new(reason, Some(Code::UrlNotAllowed)))

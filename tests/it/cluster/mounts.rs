@@ -158,6 +158,26 @@ fn worker_with_its_own_mount_of_a_partition_does_not_commit() {
 }
 
 #[test]
+fn worker_without_the_mount_of_a_partition_does_not_change_it() {
+    let mounted = "mkdir -p disk out/p/y=1 && mount --bind disk out/p/y=1";
+    for (master, others) in [(mounted, 0), (HEALTHY, 3)] {
+        let workers = [("bare", HEALTHY), ("a", mounted), ("b", mounted), ("c", mounted)];
+        let Some(site) = Site::start(master, &workers[..=others]) else { return };
+        let dataset = site.path("out/p/");
+        let write = |values: &str, mode: &str| {
+            format!("sweep x --over x={values} --as y --partition-by y --{mode} -o {dataset}")
+        };
+        run(&Vec::from_iter(write("1,2", "append").split(' ').chain(["-O", "csv"]))).ok();
+        let submit = |values, mode| site.output(&format!("submit {} --direct", write(values, mode)));
+        site.output(&format!("job wait {}", submit("2,3", "append").trim()));
+        for job in [submit("1,2", "append"), submit("2,3", "overwrite")] {
+            let error = site.failure(&job, 77);
+            assert!(error.contains("p/y=1/: on the master or most workers"), "{error}");
+        }
+    }
+}
+
+#[test]
 fn worker_is_avoided_until_its_missing_mount_is_restored() {
     let Some(mut site) = Site::start(HEALTHY, &[("bad", NO_OUTPUT), ("good", HEALTHY)]) else { return };
     site.assert_bypasses_bad_worker();

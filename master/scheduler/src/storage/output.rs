@@ -129,7 +129,7 @@ pub(super) struct OutputCheck {
     /// Whether some of the job's files went to a different object store. A second node must then confirm that a worker
     /// sees the right store.
     needs_second_node: bool,
-    /// The mount points that the master, or a worker on the chosen storage, has had inside the dataset.
+    /// The mount points that the master, or most nodes on the chosen storage, have had inside the dataset.
     pub nested_mounts: BTreeSet<String>,
     pub verdicts: Verdicts,
 }
@@ -324,6 +324,19 @@ impl OutputCheck {
         self.round = Some(round);
     }
 
+    /// Adds the mounts inside the dataset that most nodes have, and at least two. Any other is a fault of its workers,
+    /// which leave the commit to the rest.
+    fn add_nested_mounts(&mut self, round: &Round, view: &SharedView) {
+        let mut counts = BTreeMap::<&String, usize>::new();
+        for point in view.nodes.iter().filter_map(|node| round.reports.get(node)).flat_map(|found| &found.nested_mounts)
+        {
+            *counts.entry(point).or_default() += 1;
+        }
+        counts.retain(|point, count| *count > (view.nodes.len() / 2).max(1) && point.len() <= MOUNT_BYTES_MAX);
+        let capacity = NESTED_MOUNTS_MAX.saturating_sub(self.nested_mounts.len());
+        self.nested_mounts.extend(counts.into_keys().take(capacity).cloned());
+    }
+
     fn conclude(&mut self, round: Round, views: &Views, context: &mut ProbeContext) {
         // Forget the marker file of any worker that has failed since the last round, so that it gets a new marker file.
         self.remove_unused_marks(context);
@@ -364,13 +377,7 @@ impl OutputCheck {
         let used =
             chosen.filter(|view| view.has_writer && (self.has_job || (view.is_certain() && !views.is_doubted(view))));
         if let Some(view) = used {
-            for point in
-                view.nodes.iter().filter_map(|node| round.reports.get(node)).flat_map(|found| &found.nested_mounts)
-            {
-                if self.nested_mounts.len() < NESTED_MOUNTS_MAX && point.len() <= MOUNT_BYTES_MAX {
-                    self.nested_mounts.insert(point.clone());
-                }
-            }
+            self.add_nested_mounts(&round, view);
             // Do not record the mount of a worker that cannot write: it created no marker file, so no other node has
             // confirmed its mount.
             let proven =
