@@ -49,10 +49,11 @@ fn check(job: &OpenJob, first_row: u64, storage: &SharedStorage) -> Result<(), A
 pub(crate) fn commit(
     job: &OpenJob,
     file_list: &[u8],
+    nested_mounts: Vec<String>,
     storage: &SharedStorage,
 ) -> Result<ProgramOutput, AttemptFailure> {
     run_of(job, storage)?.recheck(file_list)?;
-    let committed = run_of(job, storage)?.commit(file_list).map_err(|error| {
+    let committed = run_of(job, storage)?.with_nested_mounts(nested_mounts).commit(file_list).map_err(|error| {
         let failure = AttemptFailure::from(error);
         // Only a real cluster looks for missing files: an embedded cluster cannot have written them to other storage.
         let may_be_lost = failure.code == Some(Code::CommitRefused) && storage.is_confined();

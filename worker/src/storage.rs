@@ -8,19 +8,14 @@ use crate::commit;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
 use quipu_calc::program::{ProgramInput, ProgramOutput};
 use quipu_calc::table::dataset::PartSlices;
-use quipu_dataset::{PRIVATE_DIR, SharedStorage, listings};
+use quipu_dataset::{SharedStorage, listings};
 use quipu_node::files::SharedDirs;
 use quipu_node::probe::ProbedStorage;
-use quipu_spec::dataset::{CommitMode, ShardFiles};
 use quipu_spec::error::Code;
 use quipu_spec::job::{JobKind, TableInput};
 use quipu_spec::stage::Stage;
 use quipu_spec::storage::{PinnedInput, StorageFault, StorageNeeds, StorageProblem, normalized_dir};
-use std::io::{BufReader, Read};
 use std::sync::Arc;
-
-/// Bounds the memory for a manifest, which a tenant can replace.
-const MANIFEST_BYTES_MAX: u64 = 16 << 20;
 
 pub(crate) fn probed(storage: &SharedStorage) -> ProbedStorage {
     let (inputs, outputs) = (storage.folders.clone(), storage.output_folders.clone());
@@ -66,9 +61,6 @@ pub(crate) fn guarded(
     };
     check_mount()?;
     check_mark()?;
-    if let (Some(dir), Some(proof)) = (&dir, proof) {
-        check_nested_mounts(task, dir, &proof.nested_mounts, storage)?;
-    }
     let mut result = execute();
     if result.as_ref().is_err_and(|failure| failure.code == Some(Code::TableChanged)) {
         // The file system may have cached an earlier version of a file. The probe refreshes that cache.
@@ -104,39 +96,6 @@ pub(crate) fn guarded(
         }
     }
     result
-}
-
-/// Refuses a commit that adds or removes a file below one of the mount `points`. This worker may lack the mount, and
-/// would then change the directory beneath it.
-fn check_nested_mounts(
-    task: &ShardTask,
-    dir: &str,
-    points: &[String],
-    storage: &SharedStorage,
-) -> Result<(), AttemptFailure> {
-    let (TaskInput::Here(ProgramInput::Records(file_list)), [_, ..]) = (&task.input, points) else { return Ok(()) };
-    let mut changed: Vec<ShardFiles> =
-        serde_json::Deserializer::from_slice(file_list).into_iter().map_while(Result::ok).collect();
-    if task.job.spec.commit.is_some_and(|commit| commit.mode == CommitMode::Overwrite) {
-        // The commit itself reports a manifest that cannot be read.
-        changed.extend(committed_files(dir, storage).unwrap_or_default());
-    }
-    let is_changed =
-        |point: &&String| changed.iter().flat_map(|run| &run.files).any(|file| file.path.starts_with(*point));
-    let Some(point) = points.iter().find(is_changed) else { return Ok(()) };
-    let reason = format!(
-        "write {dir:.300}{point:.200}: on the master or most workers, it is on another mount than the dataset's \
-         `_quipu/`, so nothing was committed"
-    );
-    Err(AttemptFailure::new(reason, Some(Code::UrlNotAllowed)))
-}
-
-/// Returns the files of each run in a dataset's manifest.
-fn committed_files(dir: &str, storage: &SharedStorage) -> Option<Vec<ShardFiles>> {
-    let file = storage.output_folders.open_output(format!("{dir}{PRIVATE_DIR}manifest.json").as_ref()).ok()?;
-    let mut manifest: serde_json::Value =
-        serde_json::from_reader(BufReader::new(file).take(MANIFEST_BYTES_MAX)).ok()?;
-    serde_json::from_value(manifest.get_mut("runs")?.take()).ok()
 }
 
 /// Makes the failure of an embedded worker final if an input file was deleted or may no longer be read. No other worker

@@ -95,6 +95,8 @@ pub struct DatasetDir {
     /// Whether the dataset is read as a job's input. An input's path may contain symbolic links, provided that they
     /// stay within the shared directories.
     pub(crate) is_input: bool,
+    /// The directories of the dataset that are mount points on other nodes.
+    pub(crate) nested_mounts: Vec<String>,
 }
 
 /// A locked file. Closing it would not release the lock while a forked child process has the descriptor.
@@ -126,6 +128,7 @@ impl DatasetDir {
             dirs: SharedDirs::Any,
             is_unconditional: false,
             is_input: false,
+            nested_mounts: Vec::new(),
         }
     }
 

@@ -159,7 +159,8 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
             return merged.or_else(|failure| commit::unless_committed(failure, ranges.len(), &task.job, storage));
         }
         TaskInput::Here(ProgramInput::Records(file_list)) if stage == Some(Stage::Commit) => {
-            return commit::commit(&task.job, file_list, storage);
+            let nested_mounts = task.proof.as_ref().map(|proof| proof.nested_mounts.clone()).unwrap_or_default();
+            return commit::commit(&task.job, file_list, nested_mounts, storage);
         }
         TaskInput::File(range) => &locate(task, range, storage)?,
         TaskInput::Here(input) => input,

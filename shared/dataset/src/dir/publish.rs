@@ -213,8 +213,11 @@ impl DatasetDir {
             |path| self.on_disk(path, |dirs, path| dirs.mount_above(path)).map_err(|error| failure(path, error));
         let staging = mount(MANIFEST)?;
         for path in one_per_directory(files).into_values() {
-            if mount(path)? != staging {
-                let reason = "it is on another mount than the dataset's `_quipu/`, so nothing was committed";
+            let is_nested = self.nested_mounts.iter().any(|point| path.starts_with(point));
+            if is_nested || mount(path)? != staging {
+                let nodes = if is_nested { "on the master or most workers, " } else { "" };
+                let reason =
+                    format!("{nodes}it is on another mount than the dataset's `_quipu/`, so nothing was committed");
                 return Err(failure(path, io::Error::new(io::ErrorKind::CrossesDevices, reason)));
             }
         }

@@ -160,6 +160,14 @@ impl WorkerRun {
         Ok(Self(writer))
     }
 
+    /// Makes the commit refuse to change the given directories of the dataset, which are mount points on other nodes.
+    /// This worker may lack such a mount, and would change the directory beneath it.
+    #[must_use]
+    pub fn with_nested_mounts(mut self, points: Vec<String>) -> Self {
+        self.0.dir.nested_mounts = points;
+        self
+    }
+
     /// Fails if the run was aborted, or if the directory's current contents do not allow the run.
     pub fn check(&self) -> Result<(), DatasetError> {
         let DatasetWriter { dir, run, .. } = &self.0;
