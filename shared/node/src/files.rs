@@ -129,9 +129,9 @@ impl SharedDirs {
         let mut entries = Vec::new();
         for entry in fs::read_dir(opened.as_deref().unwrap_or(path))?.take(count_max) {
             let entry = entry?;
-            match entry.metadata() {
-                Err(error)
-                    if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle) => {}
+            // A stale handle may be that of a file that was replaced rather than removed.
+            match retry_revalidated(&entry.path(), || entry.metadata()) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 metadata => entries.push((entry.file_name(), metadata?)),
             }
         }
