@@ -93,3 +93,24 @@ fn same_seed_gives_the_same_draws_in_samples_grids_and_tables() {
     let mapped = map(&options.split(' ').collect::<Vec<_>>()).ok();
     assert_eq!(mapped.lines().collect::<Vec<_>>(), drawn.lines().step_by(4).collect::<Vec<_>>());
 }
+
+#[test]
+fn many_computed_columns_do_not_get_the_large_row_groups_of_the_input() {
+    use arrow_array::{ArrayRef, Int64Array, RecordBatch};
+    use parquet::file::reader::{FileReader, SerializedFileReader};
+    let dir = tempfile::tempdir().expect("a directory");
+    let column: ArrayRef = std::sync::Arc::new(Int64Array::from(vec![1; 1_000_000]));
+    let batch = RecordBatch::try_from_iter_with_nullable([("x", column, true)]).expect("a batch");
+    let properties = parquet::file::properties::WriterProperties::builder();
+    let properties = properties.set_compression(parquet::basic::Compression::SNAPPY).build();
+    let file = std::fs::File::create(dir.path().join("in.parquet")).expect("a file");
+    let mut writer = parquet::arrow::ArrowWriter::try_new(file, batch.schema(), Some(properties)).expect("a writer");
+    writer.write(&batch).and_then(|()| writer.close()).expect("written");
+    for (columns, groups) in [(1, 1), (15, 9)] {
+        let sets = Vec::from_iter((0..columns).map(|number| format!("--set=y{number}=x+{number}")));
+        let args = ["map", "in.parquet", "-o", "out.parquet"].into_iter().chain(sets.iter().map(String::as_str));
+        run_in(dir.path(), &Vec::from_iter(args)).ok();
+        let file = std::fs::File::open(dir.path().join("out.parquet")).expect("an output");
+        assert_eq!(SerializedFileReader::new(file).expect("Parquet").num_row_groups(), groups);
+    }
+}
