@@ -421,8 +421,7 @@ fn python_crate_does_not_depend_on_the_cli() {
 
 /// Returns the dependency tree of `package`, including features.
 fn built_into(package: &str) -> String {
-    let shown =
-        ["tree", "--locked", "--offline", "--prefix", "none", "--edges", "normal,features", "--package", package];
+    let shown = ["tree", "--locked", "--prefix", "none", "--edges", "normal,features", "--package", package];
     cargo(&shown)
 }
 
