@@ -2,6 +2,7 @@
 
 use super::charges::PageCharges;
 use super::groups::ChunkFacts;
+use super::kept::ChunkHeaders;
 use super::layout::PageLayout;
 use super::literals::LITERAL_BYTES_MIN;
 use super::source::SharedSource;
@@ -12,11 +13,12 @@ use parquet::basic::Compression;
 use parquet::column::page::Page;
 use parquet::errors::Result;
 use parquet::file::metadata::ColumnChunkMetaData;
-use quipu_kernel::budget::Charge;
 use std::collections::VecDeque;
 
 /// Size of the first read of a page header, which suffices for most headers.
 const HEADER_BYTES_GUESS: usize = 512;
+/// The headers of a chunk are cached if it has at least this many pages.
+const KEPT_PAGES_MIN: usize = 32;
 /// Bytes of memory per page in the page index that is built for a column chunk.
 const FACTS_BYTES: u64 = size_of::<PageFacts>() as u64;
 
@@ -63,12 +65,22 @@ fn crc32(bytes: &[u8]) -> u32 {
     crc.sum()
 }
 
+/// Like [`walk`], for a chunk that other shards read too. The headers of a long chunk are scanned only by the first.
+pub(super) fn walk_once(source: &SharedSource, chunk: &ChunkFacts, charges: &PageCharges) -> Result<ChunkHeaders> {
+    if let Some((pages, charge)) = charges.kept.headers(chunk).as_deref() {
+        return Ok((pages.clone(), charges.granted(charges.memory.charge(charge.bytes()))?));
+    }
+    let (pages, charge) = walk(source, chunk, charges)?;
+    if pages.len() >= KEPT_PAGES_MIN
+        && let Ok(copy) = charges.memory.budget().charge(charge.bytes())
+    {
+        charges.kept.keep_headers(*chunk, (pages.clone(), copy));
+    }
+    Ok((pages, charge))
+}
+
 /// Scans the headers of a chunk's pages.
-pub(super) fn walk(
-    source: &SharedSource,
-    chunk: &ChunkFacts,
-    charges: &PageCharges,
-) -> Result<(VecDeque<PageFacts>, Charge)> {
+pub(super) fn walk(source: &SharedSource, chunk: &ChunkFacts, charges: &PageCharges) -> Result<ChunkHeaders> {
     let ChunkFacts { start, len, .. } = *chunk;
     let end = start.saturating_add(len);
     let mut pages = VecDeque::new();

@@ -1,6 +1,7 @@
 //! A cache of a file's decoded pages and record batches. A shard often begins in the page or batch in which the
 //! previous shard ended, and a column that a shard both filters and outputs has two decoders.
 
+use super::groups::ChunkFacts;
 use super::headers::PageFacts;
 use arrow_array::RecordBatch;
 use parking_lot::Mutex;
@@ -8,14 +9,18 @@ use parquet::column::page::Page;
 use parquet::errors::Result;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::KeptMemory;
+use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum number of cached pages or record batches: enough for one page per column for a few concurrent shards.
 const PARTS_KEPT_MAX: usize = 64;
+/// Maximum number of column chunks whose page headers are cached: those of one row group of a wide table.
+const CHUNKS_KEPT_MAX: usize = 256;
 
 pub(super) type ChargedPage = (Page, Arc<Charge>);
+pub(super) type ChunkHeaders = (VecDeque<PageFacts>, Charge);
 
 /// A decoded page or record batch, with its charge to the memory budget.
 #[derive(Clone, Debug)]
@@ -24,17 +29,6 @@ pub enum Decoded {
     Page(Page, Arc<Charge>),
     /// A record batch of Arrow IPC.
     Batch(RecordBatch, Arc<Charge>),
-    /// The entries of a dictionary page, which are cached under the offset of the page's body.
-    Offsets(Arc<TextOffsets>, Arc<Charge>),
-}
-
-/// The positions of the strings in a dictionary page.
-#[derive(Debug)]
-pub struct TextOffsets {
-    /// The offset of each entry, followed by the end of the last.
-    pub(crate) offsets: Vec<u32>,
-    /// The length of the longest entry.
-    pub(crate) longest: usize,
 }
 
 /// A cache of the most recently decoded pages or record batches of one file.
@@ -42,6 +36,8 @@ pub struct TextOffsets {
 pub struct KeptPages {
     /// The entries, oldest first.
     parts: Mutex<VecDeque<KeptPart>>,
+    /// The page headers of long column chunks, oldest first.
+    headers: Mutex<VecDeque<(ChunkFacts, Arc<ChunkHeaders>)>>,
     is_reversed: AtomicBool,
 }
 
@@ -52,6 +48,8 @@ struct KeptPart {
     part: Decoded,
     /// The rows that no shard has claimed yet. The entry is dropped when this count reaches 0.
     rows_left: u64,
+    /// What a decoder has derived from the page, and the next shard would otherwise derive again.
+    derived: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl KeptPages {
@@ -72,6 +70,26 @@ impl KeptPages {
         let at = parts.iter().position(|entry| entry.offset == offset)?;
         parts[at].rows_left = parts[at].rows_left.saturating_sub(rows);
         if parts[at].rows_left == 0 { parts.remove(at).map(|entry| entry.part) } else { Some(parts[at].part.clone()) }
+    }
+
+    /// Returns the value that is attached to the cached page at `offset`, which is initially the default. Returns `None`
+    /// if the page is not cached.
+    pub(super) fn derived<T: Any + Default + Send + Sync>(&self, offset: u64) -> Option<Arc<T>> {
+        let mut parts = self.parts.lock();
+        let entry = parts.iter_mut().find(|entry| entry.offset == offset)?;
+        Arc::clone(entry.derived.get_or_insert_with(|| Arc::<T>::default())).downcast().ok()
+    }
+
+    pub(super) fn headers(&self, chunk: &ChunkFacts) -> Option<Arc<ChunkHeaders>> {
+        self.headers.lock().iter().find(|(own, _)| own == chunk).map(|(_, headers)| Arc::clone(headers))
+    }
+
+    pub(super) fn keep_headers(&self, chunk: ChunkFacts, headers: ChunkHeaders) {
+        let mut kept = self.headers.lock();
+        kept.push_back((chunk, Arc::new(headers)));
+        if kept.len() > CHUNKS_KEPT_MAX {
+            kept.pop_front();
+        }
     }
 
     /// Returns a page for one of the two decoders of a column. Keeps only the dictionary page and the data page of the
@@ -103,7 +121,7 @@ impl KeptPages {
     pub(super) fn keep_for(&self, offset: u64, part: Decoded, rows_left: u64) {
         let mut parts = self.parts.lock();
         parts.retain(|entry| entry.offset != offset);
-        parts.push_back(KeptPart { offset, part, rows_left });
+        parts.push_back(KeptPart { offset, part, rows_left, derived: None });
         if parts.len() > PARTS_KEPT_MAX {
             parts.pop_front();
         }
@@ -114,5 +132,6 @@ impl KeptMemory for KeptPages {
     /// Empties the cache. An entry that a reader still uses stays allocated until that reader drops it.
     fn release(&self) {
         self.parts.lock().clear();
+        self.headers.lock().clear();
     }
 }

@@ -11,8 +11,8 @@ use super::codecs::decompress;
 use super::deltas::wrapped_deltas;
 use super::general;
 use super::groups::ChunkFacts;
-use super::headers::{PageFacts, walk};
-use super::kept::{ChargedPage, Decoded, KeptPages, TextOffsets};
+use super::headers::{PageFacts, walk, walk_once};
+use super::kept::{ChargedPage, Decoded, KeptPages};
 use super::layout::PageLayout;
 use super::levels::{longest_record, longest_text};
 use super::literals::{LiteralReader, TAG_BYTES_MAX};
@@ -24,6 +24,7 @@ use parquet::errors::Result;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::snappy;
+use std::any::Any;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -120,13 +121,16 @@ pub struct CheckedPages {
     ahead: VecDeque<PageFacts>,
     /// A dictionary page that was skipped, and that the decoder may request later.
     deferred: Option<PageFacts>,
-    /// The dictionary page, if it is large and has more entries than the shard has rows in the chunk.
-    large_dictionary: Option<PageFacts>,
+    /// Whether the dictionary is large, and has more entries than the shard has rows in the chunk.
+    has_large_dictionary: bool,
+    /// The offsets of the dictionary page and of the last data page, once they are read.
+    dictionary_offset: Option<u64>,
+    page_offset: Option<u64>,
     values_bytes_max: u64,
     _ahead_charge: Charge,
     /// The memory charge for the decoder's copy of the dictionary, which stays allocated until the whole chunk has been
     /// read.
-    dictionary_charge: Option<Arc<Charge>>,
+    _dictionary_charge: Option<Arc<Charge>>,
 }
 
 impl CheckedPages {
@@ -139,7 +143,8 @@ impl CheckedPages {
         charges: Arc<PageCharges>,
     ) -> Result<Self> {
         let source = small_chunks(&source.0, &[*chunk], is_shared, &charges).unwrap_or_else(|| source.clone());
-        let (ahead, ahead_charge) = walk(&source, chunk, &charges)?;
+        let (ahead, ahead_charge) =
+            if is_shared { walk_once(&source, chunk, &charges)? } else { walk(&source, chunk, &charges)? };
         let levels = [descriptor.max_rep_level(), descriptor.max_def_level()];
         let value_bytes = value_bytes(descriptor);
         Ok(Self {
@@ -161,9 +166,11 @@ impl CheckedPages {
                 .unwrap_or(0),
             ahead,
             deferred: None,
-            large_dictionary: None,
+            has_large_dictionary: false,
+            dictionary_offset: None,
+            page_offset: None,
             _ahead_charge: ahead_charge,
-            dictionary_charge: None,
+            _dictionary_charge: None,
         })
     }
 
@@ -179,7 +186,7 @@ impl CheckedPages {
                 self.split.push((page.offset, own, end - start - own));
             }
             if !page.is_data && page.uncompressed >= KEPT_DICTIONARY_BYTES_MIN && own < page.values.into() {
-                self.large_dictionary = Some(*page);
+                self.has_large_dictionary = true;
             }
             start = if page.is_data { end } else { start };
         }
@@ -209,30 +216,29 @@ impl CheckedPages {
         plain.map(|page| (page.values.into(), page.uncompressed.max(page.size).into()))
     }
 
-    /// Returns the positions of the strings in a large dictionary that has just been read, or `None` for any other
-    /// dictionary. The shards of a row group share what `locate` finds.
-    pub(super) fn large_dictionary_offsets(
-        &self,
-        locate: impl FnOnce() -> Option<Arc<TextOffsets>>,
-    ) -> Option<Arc<TextOffsets>> {
-        let (facts, charge) = (self.large_dictionary?, self.dictionary_charge.as_ref()?);
-        let body = facts.offset + u64::from(facts.header_len);
-        if let Some(Decoded::Offsets(offsets, _)) = self.charges.kept.get(body) {
-            return Some(offsets);
-        }
-        let offsets = locate()?;
-        if self.is_shared {
-            self.charges.kept.keep(body, Decoded::Offsets(Arc::clone(&offsets), Arc::clone(charge)));
-        }
-        Some(offsets)
+    pub(super) fn has_large_dictionary(&self) -> bool {
+        self.has_large_dictionary
+    }
+
+    /// Returns a value that shards share for the last data page that was read, if that page is cached.
+    pub(super) fn derived_from_page<T: Any + Default + Send + Sync>(&self) -> Option<Arc<T>> {
+        self.charges.kept.derived(self.page_offset?)
+    }
+
+    /// Like [`Self::derived_from_page`], for the dictionary page.
+    pub(super) fn derived_from_dictionary<T: Any + Default + Send + Sync>(&self) -> Option<Arc<T>> {
+        self.charges.kept.derived(self.dictionary_offset?)
     }
 
     /// Returns a page, and keeps its memory charged to the budget for as long as a decoder uses it.
     fn decode(&mut self, facts: PageFacts) -> Result<Page> {
         let read = || self.read(facts).inspect(|(_, charge)| self.charges.hold(Arc::clone(charge)));
         let (page, charge) = self.latest.as_ref().map_or_else(read, |latest| latest.latest_or_read(facts, read))?;
-        if !facts.is_data {
-            self.dictionary_charge = Some(charge);
+        if facts.is_data {
+            self.page_offset = Some(facts.offset);
+        } else {
+            self.dictionary_offset = Some(facts.offset);
+            self._dictionary_charge = Some(charge);
         }
         Ok(page)
     }
@@ -261,12 +267,11 @@ impl CheckedPages {
         charges.granted(charges.memory.grow(&mut charge, expanded))?;
         let charge = Arc::new(charge);
         let page = with_charge(page, &charge);
-        // An uncompressed data page is as fast to read again, and an uncompressed page that is not from a file may keep
-        // the whole input of a shard in memory.
-        let is_large_dictionary = !facts.is_data && self.large_dictionary.is_some();
-        let is_worth_keeping = u64::from(facts.size) < bytes || (is_large_dictionary && self.file().is_some());
+        // A small uncompressed page is as fast to read again, and one that is not from a file may keep the whole input
+        // of a shard in memory.
+        let is_large = bytes >= KEPT_BYTES_MIN || (!facts.is_data && self.has_large_dictionary);
+        let is_worth_keeping = u64::from(facts.size) < bytes || (is_large && self.file().is_some());
         let other_rows = if self.is_sparse { 0 } else { other_rows };
-        let is_large = bytes >= KEPT_BYTES_MIN || is_large_dictionary;
         let rows_left = if self.is_shared && is_large { u64::MAX } else { other_rows };
         // A neighbour may have decoded and cached the same page meanwhile, and will not claim it.
         if rows_left > 0 && is_worth_keeping && charges.kept.claim(facts.offset, own_rows).is_none() {

@@ -92,17 +92,17 @@ fn successive_scans_read_in_opposite_orders_and_fail_alike() {
     }
 }
 
-#[test]
-fn shards_share_a_large_dictionary_and_copy_only_their_own_strings() {
-    let text = |row: u64| (row % 7 != 3).then(|| format!("{:é>20}", row % 90_000));
+/// Reads blocks of a column of strings out of order, each as a shard, and checks that they hold only their own strings.
+/// Returns the offsets of the pages read.
+fn scattered_shards(properties: parquet::file::properties::WriterPropertiesBuilder) -> Vec<u64> {
+    let text = |row: u64| (row % 7 != 3).then(|| format!("{:é>30}", row % 90_000));
     let column: ArrayRef = Arc::new(arrow_array::StringArray::from_iter((0..ROWS as u64).map(text)));
-    let properties =
-        WriterProperties::builder().set_compression(Compression::SNAPPY).set_dictionary_page_size_limit(1 << 30);
-    let bytes = written(&RecordBatch::try_from_iter([("s", column)]).unwrap(), properties.build());
+    let properties = properties.set_compression(Compression::SNAPPY).build();
+    let bytes = written(&RecordBatch::try_from_iter([("s", column)]).unwrap(), properties);
     let source = Arc::new(RecordingFile(bytes.clone(), Mutex::default()));
     let file = ColumnarFile::open(TableFormat::Parquet, Source::Ranges(source.clone())).unwrap();
     let (memory, kept) = (RunMemory::new(ByteBudget::new("none", u64::MAX)), Arc::default());
-    for first in [0, 23, 7].map(|block| block * BLOCK_ROWS) {
+    for first in [0, 18, 23, 17, 20, 7].map(|block| block * BLOCK_ROWS) {
         let (rows, decode) = (first..first + BLOCK_ROWS, Decode::Selected);
         let expected = Vec::from_iter(rows.clone().map(text));
         let request = RowsRequest { wanted: &[0], decode, kept: None, whole_blocks: true, rows, predicates: &[] };
@@ -112,7 +112,20 @@ fn shards_share_a_large_dictionary_and_copy_only_their_own_strings() {
         let batch = reader.read_selected(None).unwrap().unwrap().remove(0);
         assert!(batch.column(0).as_string_view().iter().eq(expected.iter().map(Option::as_deref)));
     }
-    assert_eq!(source.1.lock().iter().filter(|offset| **offset < 100).count(), 1);
+    source.1.lock().clone()
+}
+
+#[test]
+fn shards_share_a_large_dictionary() {
+    let properties = WriterProperties::builder().set_dictionary_page_size_limit(1 << 30);
+    let pages = scattered_shards(properties.set_data_page_row_count_limit(1_024));
+    assert_eq!(pages.iter().filter(|offset| **offset < 100).count(), 1);
+}
+
+#[test]
+fn shards_resume_within_a_long_page() {
+    let properties = WriterProperties::builder().set_dictionary_enabled(false).set_data_page_size_limit(1 << 30);
+    assert_eq!(scattered_shards(properties.set_data_page_row_count_limit(1 << 30)).len(), 1);
 }
 
 #[derive(Debug)]

@@ -9,15 +9,16 @@ use crate::general;
 use crate::literals::{LiteralReader, TAG_BYTES_MAX};
 use crate::pages::CheckedPages;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use parquet::basic::Encoding;
 use parquet::column::page::{Page, PageReader};
 use parquet::errors::{ParquetError, Result};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Column, TextList, Texts, keep_rows};
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Maximum size of the definition levels of a page that is streamed from the file. A page with larger levels is read
 /// into memory as a whole, and charged to the worker's memory budget.
@@ -28,6 +29,8 @@ const SPARSE_PICKS_MAX: usize = 2;
 const COPIED_PICKS_MAX: usize = 128;
 /// Strings are copied from a dictionary only if none is longer, which bounds the memory of a block.
 const COPIED_TEXT_BYTES_MAX: usize = 2048;
+/// A decoder that must skip this many rows of a page looks for the position of another shard.
+const RESUMED_ROWS_MIN: u64 = 16 * BLOCK_ROWS;
 
 impl From<Damaged> for ParquetError {
     fn from(_: Damaged) -> Self {
@@ -70,10 +73,13 @@ enum Dictionary {
     /// A string dictionary, with the lengths of the entries that are too long for a formula.
     Texts(Arc<TextList>, HashMap<u32, usize>),
     /// Strings that are copied for as long as few rows are picked.
-    Stored(StoredTexts),
+    Stored(Arc<StoredTexts>),
     /// Strings that are always copied, because they outnumber the shard's rows.
-    Large(StoredTexts),
+    Large(Arc<StoredTexts>),
 }
+
+/// The states of a long page's decoder, by the row that each would read next.
+type PagePositions = Mutex<BTreeMap<u64, DataPage>>;
 
 struct DataPage {
     levels: Option<Hybrid>,
@@ -145,9 +151,7 @@ impl ChunkReader {
             self.open_page_of(wanted)?;
             self.load_dictionary(has_few_picks, scratch)?;
             next = next.max(self.row);
-            while self.row < next {
-                self.read_page((next - self.row).min(BLOCK_ROWS) as usize, Some(&[]), scratch, out)?;
-            }
+            self.skip_to(next, scratch, out)?;
             let (end, shift) = (rows.end.min(self.page_end), (next - base) as u32);
             let own = picks
                 .as_mut()
@@ -157,6 +161,27 @@ impl ChunkReader {
             self.read_page((end - next) as usize, shifted.as_deref().or(own), scratch, out)?;
             next = end;
         }
+    }
+
+    /// Advances to `row` within the current page. In a long page, it resumes from the nearest position of an earlier shard.
+    fn skip_to(&mut self, row: u64, scratch: &mut PageBuffers, out: &mut DecodedCells<'_>) -> Result<()> {
+        let is_streamed = matches!(self.page, Some(DataPage { values: PageValues::Streamed(_), .. }));
+        let is_far = row - self.row >= RESUMED_ROWS_MIN && !is_streamed;
+        let positions: Option<Arc<PagePositions>> = if is_far { self.pages.derived_from_page() } else { None };
+        if let Some(positions) = &positions
+            && let Some((nearest, page)) = positions.lock().range(self.row..=row).next_back()
+        {
+            (self.row, self.page) = (*nearest, page.try_clone());
+        }
+        while self.row < row {
+            self.read_page((row - self.row).min(BLOCK_ROWS) as usize, Some(&[]), scratch, out)?;
+        }
+        if let Some(positions) = positions
+            && let Some(page) = self.page.as_ref().and_then(DataPage::try_clone)
+        {
+            positions.lock().insert(row, page);
+        }
+        Ok(())
     }
 
     fn open_page_of(&mut self, row: u64) -> Result<()> {
@@ -233,16 +258,16 @@ impl ChunkReader {
             let len = Some(count * self.storage.width()).filter(|len| *len <= bytes.len()).ok_or(Damaged)?;
             return Ok(Dictionary::Numbers(bytes.slice(..len)));
         }
-        let mut locate = || StoredTexts::new(bytes, count, &mut scratch.spans);
-        if let Some(entries) = self.pages.large_dictionary_offsets(|| Some(locate()?.entries))
-            && entries.longest <= COPIED_TEXT_BYTES_MAX
-            // The cached offsets may be those of a file that has changed since.
-            && entries.offsets.last().is_some_and(|end| *end as usize <= bytes.len())
-        {
-            return Ok(Dictionary::Large(StoredTexts { bytes: bytes.clone(), entries }));
-        }
-        if has_few_picks && let Some(stored) = locate().filter(|stored| stored.entries.longest <= COPIED_TEXT_BYTES_MAX)
-        {
+        let mut locate = || {
+            let stored = StoredTexts::new(bytes, count, &mut scratch.spans)?;
+            (stored.longest <= COPIED_TEXT_BYTES_MAX).then(|| Arc::new(stored))
+        };
+        if self.pages.has_large_dictionary() {
+            let shared = self.pages.derived_from_dictionary::<OnceLock<_>>().unwrap_or_default();
+            if let Some(stored) = shared.get_or_init(locate) {
+                return Ok(Dictionary::Large(Arc::clone(stored)));
+            }
+        } else if has_few_picks && let Some(stored) = locate() {
             return Ok(Dictionary::Stored(stored));
         }
         self.converted_texts(bytes, count, scratch)
@@ -402,7 +427,7 @@ impl ChunkReader {
             Dictionary::Texts(entries, _) => {
                 entries.parts().1.iter().all(|(start, end)| (end - start) as u64 <= row_bytes)
             }
-            Dictionary::Stored(stored) | Dictionary::Large(stored) => stored.entries.longest as u64 <= row_bytes,
+            Dictionary::Stored(stored) | Dictionary::Large(stored) => stored.longest as u64 <= row_bytes,
             Dictionary::None | Dictionary::Numbers(_) => true,
         })
     }
@@ -414,6 +439,17 @@ impl ChunkReader {
 }
 
 impl DataPage {
+    /// Returns a decoder at the same position, unless the page is streamed.
+    fn try_clone(&self) -> Option<Self> {
+        let values = match &self.values {
+            PageValues::Plain(bytes) => PageValues::Plain(bytes.clone()),
+            PageValues::Indexes(stream) => PageValues::Indexes(stream.clone()),
+            PageValues::Booleans(stream) => PageValues::Booleans(stream.clone()),
+            PageValues::Streamed(_) => return None,
+        };
+        Some(Self { levels: self.levels.clone(), values })
+    }
+
     fn new(levels: Option<Bytes>, values: Bytes, encoding: Encoding, storage: Storage) -> Result<Self> {
         let values = match encoding {
             Encoding::PLAIN if storage == Storage::Boolean => PageValues::Booleans(Hybrid::from_bits(values)),

@@ -8,6 +8,7 @@ use multiversion::multiversion;
 pub(super) struct Damaged;
 
 /// A decoder of values of up to 32 bits in Parquet's hybrid of run-length encoding and bit packing.
+#[derive(Clone)]
 pub(super) struct Hybrid {
     bytes: Bytes,
     width: usize,

@@ -2,11 +2,9 @@
 
 use super::hybrid::Damaged;
 use super::values::{append_texts, check_indexes, find_texts};
-use crate::kept::TextOffsets;
 use bytes::Bytes;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::Texts;
-use std::sync::Arc;
 
 /// A dictionary with fewer entries is cheap to convert as a whole.
 const ENTRIES_MIN: usize = 4096;
@@ -15,7 +13,10 @@ const LENGTH_BYTES: usize = 4;
 
 pub(super) struct StoredTexts {
     pub(super) bytes: Bytes,
-    pub(super) entries: Arc<TextOffsets>,
+    /// The offset of each entry, followed by the end of the last.
+    offsets: Vec<u32>,
+    /// The length of the longest entry.
+    pub(super) longest: usize,
 }
 
 impl StoredTexts {
@@ -32,18 +33,17 @@ impl StoredTexts {
             base += len;
         }
         let longest = offsets.iter().zip(&offsets[1..]).map(|(start, end)| end.wrapping_sub(*start)).fold(0, u32::max);
-        let entries = Arc::new(TextOffsets { offsets, longest: longest as usize - LENGTH_BYTES });
-        Some(Self { bytes: bytes.clone(), entries })
+        Some(Self { bytes: bytes.clone(), offsets, longest: longest as usize - LENGTH_BYTES })
     }
 
     pub(super) fn count(&self) -> usize {
-        self.entries.offsets.len() - 1
+        self.offsets.len() - 1
     }
 
     /// Appends copies of the entries at `indexes` to `texts`.
     pub(super) fn append_to(&self, texts: &mut Texts, indexes: &[u32]) -> Result<(), Damaged> {
         check_indexes(indexes, self.count())?;
-        let offset = |index: u32| self.entries.offsets[index as usize] as usize;
+        let offset = |index: u32| self.offsets[index as usize] as usize;
         let spans = Vec::from_iter(indexes.iter().map(|index| (offset(*index) + LENGTH_BYTES, offset(index + 1))));
         let mut more = Texts::default();
         append_texts(&self.bytes, &spans, more.plain(), usize::MAX, |_, _| {})?;
@@ -79,6 +79,6 @@ mod tests {
 
     #[test]
     fn longest_entry_is_found() {
-        assert_eq!(stored(&[b'x'; 257]).unwrap().entries.longest, 257);
+        assert_eq!(stored(&[b'x'; 257]).unwrap().longest, 257);
     }
 }
