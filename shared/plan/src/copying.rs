@@ -6,11 +6,10 @@ use quipu_spec::job::{JobSpec, RowFormat, TableFormat};
 use std::fs::File;
 use std::path::Path;
 
-/// The most that the computed columns of a row group may take. With up to 64 MiB of copied chunks, and each twice in
-/// memory, the group then fits in a worker's default budget.
-const COMPUTED_BYTES_MAX: u64 = 48 << 20;
-/// A row group with few copied bytes may have more computed ones, up to this total.
-const GROUP_BYTES_MAX: u64 = 112 << 20;
+/// The memory for a row group of the output: most of a worker's default budget.
+const GROUP_BYTES_MAX: u64 = 224 << 20;
+/// Larger chunks are never copied.
+const COPIED_BYTES_MAX: u64 = 64 << 20;
 /// The assumed size of a computed value.
 const VALUE_BYTES: u64 = 8;
 
@@ -29,7 +28,8 @@ pub(crate) fn may_copy_chunks(spec: &JobSpec, table: &OpenTable, open: impl FnOn
         let end = file.next_group_start(start + 1);
         (start, group_rows) = (end, group_rows.max(end - start));
     }
-    let computed = group_rows.saturating_mul(VALUE_BYTES * (spec.set.len() as u64 + 1));
+    let computed = group_rows.saturating_mul(VALUE_BYTES * spec.set.len() as u64);
     let copied = group_rows.saturating_mul(file.bytes() / file.rows().max(1));
-    computed <= COMPUTED_BYTES_MAX || computed.saturating_add(copied) <= GROUP_BYTES_MAX
+    // Computed columns are in memory twice when the group is written.
+    computed.saturating_mul(2) <= GROUP_BYTES_MAX - copied.min(COPIED_BYTES_MAX)
 }

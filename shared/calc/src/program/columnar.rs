@@ -155,8 +155,6 @@ impl<'a> ColumnarRows<'a> {
     ) -> Result<Self, StepError> {
         let spec = &*prepared.spec;
         let mut request = prepared.rows_request(range.clone());
-        // The sink keeps the batches, so smaller ones would save no memory.
-        request.whole_blocks |= unencoded.is_some();
         let drops_duplicates = spec.unique.is_some() || prepared.unique_columns.is_some();
         if drops_duplicates || prepared.filter.is_some() || prepared.threshold_rows().is_some() {
             request.decode = request.decode.deferred();

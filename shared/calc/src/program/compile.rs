@@ -110,8 +110,6 @@ pub struct JobProgram {
     /// The spec in `given`, extended by the internal lookups that supply the values of its window functions.
     pub(super) spec: Arc<JobSpec>,
     pub(super) windows: Vec<WindowPass>,
-    /// Whether the program computes the arguments of a [`WindowPass`].
-    pub(super) is_window_arguments: bool,
     /// Set if the program computes the arguments of `unique`, and may drop duplicates.
     pub(super) unique_columns: Option<UniqueColumns>,
     pub(super) limits: FormulaLimits,
@@ -216,7 +214,6 @@ impl JobProgram {
             spec: without_typed_nulls(&lean),
             given: lean,
             windows: Vec::new(),
-            is_window_arguments: false,
             unique_columns: None,
             limits: limits.clone(),
             definitions,
@@ -646,10 +643,10 @@ impl JobProgram {
         Ok(self)
     }
 
-    /// Whether rows must be computed in whole blocks, as reductions and Arrow output require. Window arguments and
-    /// keyed text are Arrow too, but the boundaries of their record batches do not affect the job's output.
+    /// Whether rows must be computed in whole blocks, as reductions and Arrow record batches require. The parts of a
+    /// block depend on the shard's range, so with them a lost run could end at another row when it is computed again.
     pub(super) fn needs_whole_blocks(&self) -> bool {
-        self.reducers.is_some() || (self.spec.cell_format() == RowFormat::Arrow && !self.is_window_arguments)
+        self.reducers.is_some() || self.spec.format == RowFormat::Arrow
     }
 
     /// Returns the expected output size per row, in bytes.

@@ -116,19 +116,17 @@ impl Rows for CopyingRows {
     fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError> {
         let Some(batch) = &self.batch else { return Ok(()) };
         let rows = block.first_row..block.first_row + block.len as u64;
-        // At the end of a row group, its encoded columns are copied to the output. The input's chunks count twice,
-        // because a remote one is in memory twice while it is appended.
-        let appended = match self.writer.copied_bytes(rows.end) {
-            0 => 0,
-            copied => 2 * copied + self.writer.buffered_bytes(),
-        };
-        self.memory.grow(&mut self.charge, COPIES_WRITTEN * written_bytes(batch, values) + appended)?;
+        // Charge the copied column chunks twice, because a remote one is in memory twice while it is appended.
+        let chunks = self.memory.charge(2 * self.writer.copied_bytes(rows.end))?;
+        self.memory.grow(&mut self.charge, COPIES_WRITTEN * written_bytes(batch, values))?;
         out.append(|out| {
+            // Once they are written, `append` charges them as part of the output.
+            let _chunks = chunks;
             self.writer.write(rows, batch, values, out).map_err(|error| match error {
                 CopyError::Input(error) => at(&self.path, error),
                 CopyError::Output(error) => RunError::Output(format!("write rows: {error}")).into(),
-            })?;
-            Ok(self.memory.resize(&mut self.charge, self.writer.buffered_bytes())?)
-        })
+            })
+        })?;
+        Ok(self.memory.resize(&mut self.charge, self.writer.buffered_bytes())?)
     }
 }

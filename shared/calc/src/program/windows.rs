@@ -131,7 +131,6 @@ impl WindowPass {
         for ((shape, calls), name) in alike.into_iter().zip(names) {
             pass.scans.push(pass.next_scan(name, shape, calls)?);
         }
-        pass.arguments.is_window_arguments = true;
         pass.arguments.unique_columns = UniqueColumns::for_pass(&pass);
         Ok(pass)
     }

@@ -27,8 +27,9 @@ const STREAMED_LEVEL_BYTES_MAX: usize = 32 * 1024;
 const SPARSE_PICKS_MAX: usize = 2;
 /// Up to this many selected rows of a block, their strings are copied from a large dictionary one by one.
 const COPIED_PICKS_MAX: usize = 128;
-/// Strings are copied from a dictionary only if none is longer, which bounds the memory of a block.
-const COPIED_TEXT_BYTES_MAX: usize = 2048;
+/// Strings are copied from a dictionary only if a block of the longest would be no larger than the dictionary, with that
+/// length within these bounds.
+const COPIED_TEXT_BYTES: Range<usize> = 256..2048;
 /// A decoder that must skip this many rows of a page looks for the position of another shard.
 const RESUMED_ROWS_MIN: u64 = 16 * BLOCK_ROWS;
 
@@ -260,7 +261,8 @@ impl ChunkReader {
         }
         let mut locate = || {
             let stored = StoredTexts::new(bytes, count, &mut scratch.spans)?;
-            (stored.longest <= COPIED_TEXT_BYTES_MAX).then(|| Arc::new(stored))
+            let bytes_max = (bytes.len() / BLOCK_ROWS as usize).clamp(COPIED_TEXT_BYTES.start, COPIED_TEXT_BYTES.end);
+            (stored.longest <= bytes_max).then(|| Arc::new(stored))
         };
         if self.pages.has_large_dictionary() {
             let shared = self.pages.derived_from_dictionary::<OnceLock<_>>().unwrap_or_default();

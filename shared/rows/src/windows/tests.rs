@@ -390,16 +390,6 @@ fn long_texts() -> impl Iterator<Item = Option<String>> {
 }
 
 #[test]
-fn long_arguments_and_sort_keys_are_written_in_parts_of_a_block() {
-    let (spec, input) = text_job("i", long_texts());
-    let (lagged, _) = text_job("lag(s)", std::iter::empty());
-    let sorted = spec.sortable_by(&[SortKey { column: "s".into(), descending: false }]);
-    for spec in [lagged, sorted, JobSpec { unique: Some(vec!["s".into()]), ..spec }] {
-        assert!(first_stage_texts(&spec, &input, 192).into_iter().eq(long_texts()));
-    }
-}
-
-#[test]
 fn arrow_output_is_not_charged_twice() {
     let (spec, input) = text_job("i", long_texts());
     let spec = JobSpec { format: RowFormat::Arrow, ..spec };
