@@ -81,8 +81,12 @@ pub(crate) fn confirm(job: &OpenJob, storage: &SharedStorage) -> Result<(), Atte
 
 /// Prevents any later commit of the run, and removes its files. Returns an empty output, or the list of the run's files
 /// if it was already committed.
-pub(crate) fn abort(job: &OpenJob, storage: &SharedStorage) -> Result<ProgramOutput, AttemptFailure> {
-    match run_of(job, storage)?.abort()? {
+pub(crate) fn abort(
+    job: &OpenJob,
+    nested_mounts: Vec<String>,
+    storage: &SharedStorage,
+) -> Result<ProgramOutput, AttemptFailure> {
+    match run_of(job, storage)?.with_nested_mounts(nested_mounts).abort()? {
         Some(committed) => output_of(&committed, 1),
         None => Ok(output_without_rows(Bytes::new())),
     }

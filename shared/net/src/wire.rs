@@ -263,7 +263,7 @@ pub struct OutputProof {
     /// For a bucket: the probe id and the number of the marker object that the worker created. The marker is needed
     /// because two different object stores may have the same `mount`.
     pub mark: Option<(ProbeId, u64)>,
-    /// For a commit: the directories of the dataset that are mount points on some node, and so must not change.
+    /// For a commit or abort: the directories of the dataset that are mount points on some node, and so must not change.
     pub nested_mounts: Vec<String>,
 }
 

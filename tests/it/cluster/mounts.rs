@@ -178,6 +178,21 @@ fn worker_without_the_mount_of_a_partition_does_not_change_it() {
 }
 
 #[test]
+fn worker_does_not_publish_another_runs_file_beneath_a_mount() {
+    let mounted = "mkdir -p disk out/p/y=1 && mount --bind disk out/p/y=1";
+    let Some(site) = Site::start(mounted, &[("bare", HEALTHY)]) else { return };
+    let dataset = site.path("out/p/");
+    let append = |values: &str| format!("sweep x --over x={values} --as y --partition-by y --append -o {dataset}");
+    run(&Vec::from_iter(append("1,1").split(' ').chain(["-O", "csv"]))).ok();
+    let file = std::fs::read_dir(format!("{dataset}y=1")).unwrap().next().unwrap().unwrap().path();
+    let staged = format!("{dataset}{}", quipu::dataset::staged_path(&file.to_string_lossy()));
+    std::fs::rename(file, &staged).unwrap();
+    let job = site.output(&format!("submit {} --direct", append("2,3")));
+    site.output(&format!("job wait {}", job.trim()));
+    assert!(std::fs::exists(staged).unwrap());
+}
+
+#[test]
 fn worker_is_avoided_until_its_missing_mount_is_restored() {
     let Some(mut site) = Site::start(HEALTHY, &[("bad", NO_OUTPUT), ("good", HEALTHY)]) else { return };
     site.assert_bypasses_bad_worker();

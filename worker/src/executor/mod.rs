@@ -146,8 +146,9 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
     if let Some(Stage::Window(level, WindowStep::Scan)) = stage {
         return windows::scan(reader, level);
     }
+    let nested_mounts = || task.proof.as_ref().map(|proof| proof.nested_mounts.clone()).unwrap_or_default();
     if stage == Some(Stage::Abort) {
-        return commit::abort(&task.job, storage);
+        return commit::abort(&task.job, nested_mounts(), storage);
     }
     let input = match &task.input {
         TaskInput::Unindexed(range) => return Ok(stages::index_file(task, open(range, storage)?, range)?),
@@ -159,8 +160,7 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
             return merged.or_else(|failure| commit::unless_committed(failure, ranges.len(), &task.job, storage));
         }
         TaskInput::Here(ProgramInput::Records(file_list)) if stage == Some(Stage::Commit) => {
-            let nested_mounts = task.proof.as_ref().map(|proof| proof.nested_mounts.clone()).unwrap_or_default();
-            return commit::commit(&task.job, file_list, nested_mounts, storage);
+            return commit::commit(&task.job, file_list, nested_mounts(), storage);
         }
         TaskInput::File(range) => &locate(task, range, storage)?,
         TaskInput::Here(input) => input,

@@ -44,7 +44,10 @@ impl JobOpener {
 
     /// Returns a function that blocks while the mount of a job's table hangs. Errors are left to the table's readers.
     pub(crate) fn mount_probe(&self, spec: &JobSpec) -> Option<impl FnOnce() + Send + use<>> {
-        let path = first_shared_file(spec).filter(|_| self.store.is_durable())?;
+        if !self.store.is_durable() {
+            return None;
+        }
+        let path = first_shared_file(spec)?;
         let location = self.shared_location(&spec.queue.namespace, path).ok()?;
         Some(move || drop(location.open()))
     }

@@ -495,10 +495,12 @@ impl StorageChecks {
         Some((check.proof_of(worker)?, worker.0))
     }
 
-    /// For a commit stage, returns the directories of its dataset that are mount points on the master or most nodes.
+    /// For a commit or abort stage, returns the directories of its dataset that are mount points on the master or most nodes.
     pub fn nested_mounts(&self, id: JobId) -> Vec<String> {
         match (Stage::from_id(id), self.job(id).and_then(|state| self.checks.get(&state.output?))) {
-            (Some(Stage::Commit), Some((_, Check::Output(check)))) => check.nested_mounts.iter().cloned().collect(),
+            (Some(Stage::Commit | Stage::Abort), Some((_, Check::Output(check)))) => {
+                check.nested_mounts.iter().cloned().collect()
+            }
             _ => Vec::new(),
         }
     }

@@ -26,10 +26,10 @@ pub fn staged_path(path: &str) -> String {
     format!("{PRIVATE_DIR}{}.staged", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
 }
 
-/// Returns the hidden path beside the final `path` under which a staged file is copied to another mount.
-pub(super) fn partial_path(path: &str) -> String {
+/// Returns the start of the hidden paths beside the final `path` under which a staged file is copied to another mount.
+pub(super) fn partial_prefix(path: &str) -> String {
     let (directory, name) = path.split_at(directory_of(path).len());
-    format!("{directory}.{}.partial", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
+    format!("{directory}.{}.", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
 }
 
 /// Returns the path of a run's abort marker: an empty file that blocks the run's commit until the manifest records the

@@ -118,7 +118,10 @@ impl Manifest {
 
     /// Returns a path like those that an append would add, if the dataset has no rows whose paths would show that.
     pub(crate) fn example_path(&self) -> Option<String> {
-        let run = self.runs.last().filter(|_| !self.runs.iter().any(DatasetRun::has_rows))?;
+        if self.runs.iter().any(DatasetRun::has_rows) {
+            return None;
+        }
+        let run = self.runs.last()?;
         let directory =
             String::from_iter(self.partition_by.iter().map(|key| format!("{}=0/", key.replace('/', "%2F"))));
         let extension = format!("{:?}", self.format).to_lowercase();

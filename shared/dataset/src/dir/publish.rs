@@ -4,7 +4,7 @@
 //! ended, and the manifest never again lists a file of an ended run that it omits.
 
 use super::layout::{
-    MANIFEST, abort_marker, commit_marker, is_final_path, is_run_path, partial_path, staged_path, undeleted_marker,
+    MANIFEST, abort_marker, commit_marker, is_final_path, is_run_path, partial_prefix, staged_path, undeleted_marker,
 };
 use super::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
@@ -15,10 +15,11 @@ use quipu_node::files::SharedFileError;
 use quipu_node::objects::{ListScope, ObjectError, is_url};
 use quipu_spec::dataset::{DatasetFile, directory_of, run_of};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::OnceLock;
+use uuid::Uuid;
 
 /// The number of concurrent copies in an object store.
 const REQUESTS_AT_ONCE: usize = 32;
@@ -101,10 +102,10 @@ impl DatasetDir {
         let mut old = BTreeSet::from_iter(leftovers.among(&published));
         old.extend(replaced.iter().copied().filter(|path| !leftovers.kept.contains(*path)));
         let staged: HashSet<&str> = private.iter().map(|file| file.path.as_str()).collect();
-        if !is_url(&self.root) {
+        if !is_url(&self.root) && !self.is_confined() {
             // A file that was replaced before its publication may have a partial copy, which no reader sees.
             let unpublished = old.iter().filter(|path| is_final_path(path) && staged.contains(&*staged_path(path)));
-            unpublished.for_each(|path| drop(self.remove_partial(path)));
+            unpublished.for_each(|path| self.remove_partial_copies(path));
         }
         failures.extend(self.remove_all(&Vec::from_iter(old)));
         // Without a marker, the next writer would take the remaining files for restored ones, and keep them.
@@ -213,7 +214,7 @@ impl DatasetDir {
             |path| self.on_disk(path, |dirs, path| dirs.mount_above(path)).map_err(|error| failure(path, error));
         let staging = mount(MANIFEST)?;
         for path in one_per_directory(files).into_values() {
-            let is_nested = self.nested_mounts.iter().any(|point| path.starts_with(point));
+            let is_nested = self.is_on_nested_mount(path);
             if is_nested || mount(path)? != staging {
                 let nodes = if is_nested { "on the master or most workers, " } else { "" };
                 let reason =
@@ -265,28 +266,37 @@ impl DatasetDir {
 
     /// Renames a staged file to its final `path`. Outside a cluster's worker, a file for another mount is copied instead.
     fn move_file(&self, path: &str) -> io::Result<()> {
+        if self.is_on_nested_mount(path) {
+            return Err(io::ErrorKind::CrossesDevices.into());
+        }
         let (from, to) = (self.local_path(&staged_path(path))?, self.local_path(path)?);
         match self.dirs.rename(&from, &to) {
             // This error also stands for `EXDEV`.
             Err(SharedFileError::OutputLink { .. }) if !self.is_confined() => {}
             renamed => return Ok(renamed?),
         }
-        // Under the lock, only one process copies the file, and an existing partial copy is that of a dead process.
-        let _lock = self.lock().map_err(io::Error::other)?;
-        self.remove_partial(path)?;
-        let (mut source, partial) = (File::open(&from)?, self.local_path(&partial_path(path))?);
-        let mut copy = self.dirs.open_lock(&partial)?;
+        // Several processes may copy the file at once. With a lock, a stalled one would block all others.
+        let partial = self.local_path(&format!("{}{}.partial", partial_prefix(path), Uuid::new_v4()))?;
+        let (mut source, mut copy) = (File::open(&from)?, self.dirs.open_lock(&partial)?);
         let copied = io::copy(&mut source, &mut copy).and_then(|_| copy.sync_all());
-        copied.and_then(|()| Ok(self.dirs.rename(&partial, &to)?)).inspect_err(|_| drop(self.remove_partial(path)))?;
+        copied.and_then(|()| Ok(self.dirs.rename(&partial, &to)?)).inspect_err(|_| drop(fs::remove_file(&partial)))?;
         self.dirs.sync_directory_of(&to)?;
+        self.remove_partial_copies(path);
         Ok(self.dirs.remove(&from)?)
     }
 
-    fn remove_partial(&self, path: &str) -> io::Result<()> {
-        match self.on_disk(&partial_path(path), |dirs, path| dirs.remove(path)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
+    /// Removes the unfinished copies of a file that is published or replaced. No reader sees them, so errors are ignored.
+    fn remove_partial_copies(&self, path: &str) {
+        let (directory, prefix) = (directory_of(path), partial_prefix(path));
+        for entry in fs::read_dir(self.at(directory)).into_iter().flatten().map_while(Result::ok) {
+            if entry.file_name().to_string_lossy().starts_with(&prefix[directory.len()..]) {
+                let _ = fs::remove_file(entry.path());
+            }
         }
+    }
+
+    fn is_on_nested_mount(&self, path: &str) -> bool {
+        self.nested_mounts.iter().any(|point| path.starts_with(point))
     }
 
     /// Publishes files in an object store, with one request per file plus one listing.

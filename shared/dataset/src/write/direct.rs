@@ -160,7 +160,7 @@ impl WorkerRun {
         Ok(Self(writer))
     }
 
-    /// Makes the commit refuse to change the given directories of the dataset, which are mount points on other nodes.
+    /// Makes the run refuse to change the given directories of the dataset, which are mount points on other nodes.
     /// This worker may lack such a mount, and would change the directory beneath it.
     #[must_use]
     pub fn with_nested_mounts(mut self, points: Vec<String>) -> Self {
