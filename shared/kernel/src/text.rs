@@ -97,7 +97,10 @@ impl LikePattern {
         match &self.0 {
             LikeMatcher::Equal(literal) => text == literal,
             LikeMatcher::Literals { prefix, inner, suffix } => {
-                let rest = text.strip_prefix(prefix.as_str()).and_then(|rest| rest.strip_suffix(suffix.as_str()));
+                // An empty `String` points to unmapped memory, where the masked load of AVX-512's `memcmp` is very slow.
+                let rest = if prefix.is_empty() { Some(text) } else { text.strip_prefix(prefix.as_str()) };
+                let rest =
+                    if suffix.is_empty() { rest } else { rest.and_then(|rest| rest.strip_suffix(suffix.as_str())) };
                 let found = |rest: &str| {
                     let mut rest = rest.as_bytes();
                     inner
