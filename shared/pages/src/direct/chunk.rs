@@ -400,7 +400,7 @@ impl ChunkReader {
                         }
                     }
                     (Dictionary::Stored(stored) | Dictionary::Large(stored), Column::String(texts)) => {
-                        stored.append_to(texts, indexes)?
+                        stored.append_to(texts, indexes)?;
                     }
                     (Dictionary::Numbers(entries), numbers) => {
                         self.storage.append_numbers(entries, Some(indexes), numbers)?;
