@@ -123,6 +123,20 @@ fn shards_share_a_large_dictionary() {
 }
 
 #[test]
+fn large_dictionary_with_a_long_entry_is_not_copied() {
+    let texts = (0..ROWS).map(|row| if row == 0 { "x".repeat(1_900) } else { format!("{row:030}") });
+    let column: ArrayRef = Arc::new(arrow_array::StringArray::from_iter_values(texts));
+    let properties = WriterProperties::builder().set_dictionary_page_size_limit(1 << 30).build();
+    let bytes = written(&RecordBatch::try_from_iter([("s", column)]).unwrap(), properties);
+    let file = ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes.clone())).unwrap();
+    let (rows, decode) = (0..BLOCK_ROWS, Decode::Selected);
+    let request = RowsRequest { wanted: &[0], decode, kept: None, whole_blocks: true, rows, predicates: &[] };
+    let (memory, mut block) = (RunMemory::new(ByteBudget::new("none", u64::MAX)), Block::default());
+    file.read(&schema(&bytes), request, &memory, &Arc::default()).unwrap().next_block(&mut block).unwrap();
+    assert!(matches!(block.columns[0], Column::String(quipu_spec::block::Texts::Coded { .. })));
+}
+
+#[test]
 fn shards_resume_within_a_long_page() {
     let properties = WriterProperties::builder().set_dictionary_enabled(false).set_data_page_size_limit(1 << 30);
     assert_eq!(scattered_shards(properties.set_data_page_row_count_limit(1 << 30)).len(), 1);
