@@ -1,14 +1,14 @@
 //! A single master without listeners: the job log, the dispatcher and the job service, wired together in this process.
 
 use crate::dispatcher::{DispatcherArgs, DispatcherHandle, Tunables};
-use crate::jobs::admission::Admission;
-use crate::jobs::entry::JobTable;
-use crate::jobs::opening::{JobOpener, ResultStorage};
 use crate::service::MasterService;
 use crate::tree::MasterTree;
 use quipu_api::service::{JobState, ServiceError};
 use quipu_master_eval::{EvalConfig, EvalEngine};
 use quipu_master_input::uploads::Uploads;
+use quipu_master_jobs::admission::Admission;
+use quipu_master_jobs::entry::JobTable;
+use quipu_master_jobs::opening::{JobOpener, ResultStorage};
 use quipu_master_store::command::{Command, Conclusion};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::{Opened, Store, StoreError};

@@ -1,6 +1,5 @@
 //! Tells autoscalers how many workers to run. [`ScalePolicy`] decides; this module gives it the leader's measurements.
 
-use crate::jobs::entry::{JobEntry, JobTable};
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -8,6 +7,7 @@ use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::service::NodeState;
 use quipu_master_cluster::nodes::NodeTable;
 use quipu_master_cluster::scaling::{ClusterLoad, JobBacklog, ScalePolicy};
+use quipu_master_jobs::entry::{JobEntry, JobTable};
 use quipu_master_stages::figures::StageBacklog;
 use quipu_master_store::collect::gauge;
 use quipu_node::config::ScaleConfig;

@@ -40,7 +40,7 @@ use members::{Candidate, Members, votes};
 use network::{LogNetwork, PROTOCOL};
 use port::LogPort;
 use quipu_master_cluster::leadership::{Lead, Leadership, ReplicaState};
-use quipu_master_core::jobs::entry::JobTable;
+use quipu_master_jobs::entry::JobTable;
 use quipu_master_store::StoreError;
 use quipu_net::link::{LinkError, PeerChannel};
 use quipu_net::membership::{GossipHandle, LogAddress, Membership};

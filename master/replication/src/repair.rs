@@ -7,9 +7,9 @@
 use super::replicas::{ASKED_MAX, Replicas};
 use parking_lot::Mutex;
 use quipu_master_cluster::leadership::{Lead, Leadership};
-use quipu_master_core::jobs::entry::JobTable;
-use quipu_master_core::schedules::{ScheduledUploads, spec_of};
 use quipu_master_input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
+use quipu_master_jobs::entry::JobTable;
+use quipu_master_jobs::schedules::{ScheduledUploads, spec_of};
 use quipu_master_store::StoreError;
 use quipu_master_store::apply::Changes;
 use quipu_master_store::blobs;

@@ -1,7 +1,7 @@
 //! Applies a reloaded configuration to a running master.
 
 use quipu_master_core::dispatcher::{DispatcherHandle, Tunables};
-use quipu_master_core::jobs::admission::Admission;
+use quipu_master_jobs::admission::Admission;
 use quipu_master_store::ledger::ByteLedger;
 use quipu_node::config::{LimitsConfig, NamespaceQuota, SchedulerSettings};
 use quipu_node::live::Live;

@@ -14,7 +14,7 @@ use quipu_api::service::{self as parts, JobView, ServiceError, SubmitRequest};
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::render::EvalOutcome;
-use quipu_master_core::jobs::entry::JobPin;
+use quipu_master_jobs::entry::JobPin;
 use quipu_node::config::{Config, LimitsConfig, WorkerConfig};
 use quipu_plan::JobTables;
 use quipu_spec::access::Caller;

@@ -10,12 +10,12 @@ use quipu_api::service::{
 };
 use quipu_master_access::tokens::TokenTable;
 use quipu_master_core::dispatcher::Tunables;
-use quipu_master_core::jobs::admission::Admission;
-use quipu_master_core::jobs::opening::ResultStorage;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
 use quipu_master_core::service::MasterService;
 use quipu_master_eval::{EvalConfig, EvalEngine};
 use quipu_master_input::uploads::Uploads;
+use quipu_master_jobs::admission::Admission;
+use quipu_master_jobs::opening::ResultStorage;
 use quipu_master_store::{Layout, Opened};
 use quipu_node::config::{LimitsConfig, SchedulerSettings};
 use quipu_node::files::SharedDirs;

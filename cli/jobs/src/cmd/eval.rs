@@ -16,7 +16,7 @@ use quipu_calc::TierChoice;
 use quipu_calc::program::JobProgram;
 use quipu_calc::render::write_eval_line;
 use quipu_dataset::encode::OUTCOME_CELLS;
-use quipu_master_core::jobs::admission::Admission;
+use quipu_master_jobs::admission::Admission;
 use quipu_net::tasks;
 use quipu_node::files::SharedDirs;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};

@@ -2,15 +2,16 @@
 //! submits the runs of schedules. Reading the store and compiling the jobs of schedules happen on a blocking thread.
 
 use super::{Context, DispatcherArgs, DispatcherMessage};
-use crate::errors::store_error;
-use crate::jobs::entry::ArrivingJobs;
-use crate::jobs::submission::JobOrigin;
-use crate::schedules::ScheduleFigures;
-use crate::schedules::{EarlierRuns, RunRules, ScheduleDecision, ScheduledUploads, SkipReason, decide, spec_of};
 use quipu_api::calendar::CronPattern;
 use quipu_api::service::{ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
 use quipu_master_input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
+use quipu_master_jobs::entry::ArrivingJobs;
+use quipu_master_jobs::errors::store_error;
+use quipu_master_jobs::schedules::{
+    EarlierRuns, RunRules, ScheduleDecision, ScheduleFigures, ScheduledUploads, SkipReason, decide, spec_of,
+};
+use quipu_master_jobs::submission::JobOrigin;
 use quipu_master_store::apply::Changes;
 use quipu_master_store::command::{Command, CommandOutcome, LeftOut};
 use quipu_master_store::index::Opener;

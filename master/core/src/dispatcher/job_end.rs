@@ -3,8 +3,8 @@
 
 use super::Context;
 use super::spans::JobSpans;
-use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, ErrorKind, JobState, ServiceError};
+use quipu_master_jobs::entry::JobEntry;
 use quipu_master_stages::partials::job_error;
 use quipu_master_store::command::{Command, Conclusion};
 use quipu_master_store::record::ResultHead;

@@ -4,10 +4,10 @@
 //! [checkpoint](quipu_master_store::progress::StoredRuns).
 
 use super::{Context, DispatcherMessage};
-use crate::jobs::entry::JobEntry;
 use quipu_api::service::ServiceError;
 use quipu_calc::reduce::CompactedRuns;
 use quipu_master_access::permits::NamespacePermits;
+use quipu_master_jobs::entry::JobEntry;
 use quipu_master_stages::partials::{job_error, merge_runs};
 use quipu_master_store::command::{CheckpointChunk, Command, CommandOutcome};
 use quipu_master_store::progress::Progress;

@@ -19,7 +19,7 @@
 //!            `-- bytes ----> transfers      inputs and outputs, which never wait for the actor
 //! ```
 //! [`state`] owns these parts and calls them. [`phase`] has the diagram of a job's phases, and
-//! [`crate::jobs::attempts`] tracks the state of each attempt.
+//! [`quipu_master_jobs::attempts`] tracks the state of each attempt.
 
 mod core;
 mod handle;
@@ -42,15 +42,15 @@ mod transfers;
 pub use handle::DispatcherHandle;
 pub use transfers::WorkerConnection;
 
-use crate::jobs::attempts::AttemptTable;
-use crate::jobs::entry::{JobEntry, JobTable};
-use crate::jobs::opening::JobOpener;
 use crate::metrics::DispatchMetrics;
 use housekeeping::DueRead;
 use quipu_api::service::ServiceError;
 use quipu_master_cluster::nodes::NodeTable;
 use quipu_master_input::assembly::IndexAssembly;
 use quipu_master_input::table_index::IndexProgress;
+use quipu_master_jobs::attempts::AttemptTable;
+use quipu_master_jobs::entry::{JobEntry, JobTable};
+use quipu_master_jobs::opening::JobOpener;
 use quipu_master_stages::outputs::AbortStage;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::record::OutputState;

@@ -2,7 +2,7 @@
 
 use super::transfers::StoredOutput;
 use super::{Context, DispatcherMessage};
-use crate::jobs::entry::JobEntry;
+use quipu_master_jobs::entry::JobEntry;
 use quipu_master_results::log::StoredRows;
 use quipu_master_store::StoreError;
 use quipu_master_store::command::{Command, CommandOutcome, Completion};

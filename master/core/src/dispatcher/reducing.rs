@@ -6,12 +6,12 @@
 use super::job_end::JobResult;
 use super::selecting::SelectionEnd;
 use super::{Context, DispatcherMessage};
-use crate::errors::store_error;
-use crate::jobs::entry::JobEntry;
 use bytes::Bytes;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::reduce::{GroupReducers, JobReducers, ReduceError};
 use quipu_master_access::permits::{NamespacePermit, NamespacePermits};
+use quipu_master_jobs::entry::JobEntry;
+use quipu_master_jobs::errors::store_error;
 use quipu_master_results::chunks::ResultChunkWriter;
 use quipu_master_results::spill::storage_error;
 use quipu_master_stages::graph::FinalStage;

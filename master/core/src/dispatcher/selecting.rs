@@ -10,11 +10,11 @@
 use super::job_end::{JobEnd, cancelled};
 use super::reducing::PassEnd;
 use super::{Context, DispatcherMessage};
-use crate::errors::store_error;
-use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_dataset::encode::{LimitReached, RowSelector, SortSpace, TemporarySpace};
 use quipu_master_access::permits::NamespacePermits;
+use quipu_master_jobs::entry::JobEntry;
+use quipu_master_jobs::errors::store_error;
 use quipu_master_results::chunks::ResultChunkWriter;
 use quipu_master_results::spill::SortSpill;
 use quipu_master_store::record::ResultHead;

@@ -3,12 +3,12 @@
 
 use super::phase::JobPhases;
 use super::{Context, DispatcherMessage};
-use crate::jobs::admission::AdmittedJob;
-use crate::jobs::entry::{JobEntry, JobTable};
-use crate::jobs::opening::JobOpener;
-use crate::jobs::sizing::{NARROWED_ROWS_FACTOR, SHARD_BYTES_TARGET};
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_master_access::storage_calls::StorageName;
+use quipu_master_jobs::admission::AdmittedJob;
+use quipu_master_jobs::entry::{JobEntry, JobTable};
+use quipu_master_jobs::opening::JobOpener;
+use quipu_master_jobs::sizing::{NARROWED_ROWS_FACTOR, SHARD_BYTES_TARGET};
 use quipu_master_stages::partials::Recorded;
 use quipu_master_store::StoreError;
 use quipu_master_store::reads::Reads;

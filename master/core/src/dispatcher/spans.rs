@@ -1,7 +1,7 @@
 //! Trace spans of jobs, leases and commits. Nothing is kept if traces are not exported.
 
-use crate::jobs::entry::JobEntry;
 use quipu_api::service::JobView;
+use quipu_master_jobs::entry::JobEntry;
 use quipu_net::wire::Lease;
 use quipu_node::telemetry::export::is_on;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};

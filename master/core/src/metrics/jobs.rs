@@ -1,10 +1,10 @@
 //! Metrics of the queue: jobs by state, submitted and ended jobs, and the shards of active jobs.
 
-use crate::jobs::admission::Admission;
-use crate::jobs::entry::JobTable;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_api::service::JobState;
+use quipu_master_jobs::admission::Admission;
+use quipu_master_jobs::entry::JobTable;
 use quipu_master_store::collect::{counters, gauge, gauges};
 use quipu_master_store::index::JobCounts;
 use quipu_node::live::Live;

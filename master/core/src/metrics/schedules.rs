@@ -1,10 +1,10 @@
 //! Metrics of recurring jobs: the outcomes of their runs.
 
 use super::jobs::OTHERS;
-use crate::jobs::entry::JobTable;
-use crate::schedules::ScheduleFigures;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
+use quipu_master_jobs::entry::JobTable;
+use quipu_master_jobs::schedules::ScheduleFigures;
 use quipu_master_store::collect::{counters, gauges};
 use quipu_master_store::record::RunHistory;
 use std::fmt;

@@ -2,11 +2,11 @@
 
 use super::MasterService;
 use crate::dispatcher::spans::commit;
-use crate::errors::store_error;
-use crate::jobs::planning::CheckedJob;
-use crate::jobs::submission::JobOrigin;
 use quipu_api::service::{Code, JobState, JobView, ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
+use quipu_master_jobs::errors::store_error;
+use quipu_master_jobs::planning::CheckedJob;
+use quipu_master_jobs::submission::JobOrigin;
 use quipu_master_store::command::CommandOutcome;
 use quipu_master_store::index::Opener;
 use quipu_master_store::keys::{is_from_another_version, is_from_older_client};

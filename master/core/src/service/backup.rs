@@ -1,11 +1,11 @@
 //! Streams a backup of a running master.
 
 use super::MasterService;
-use crate::errors::store_error;
-use crate::jobs::opening::ResultStorage;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quipu_api::service::{Code, ServiceError, no_backup};
+use quipu_master_jobs::errors::store_error;
+use quipu_master_jobs::opening::ResultStorage;
 use quipu_master_store::backup::LiveBackup;
 use quipu_master_store::blobs::CHUNK_BYTES;
 use quipu_net::tasks;

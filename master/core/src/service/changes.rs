@@ -1,9 +1,9 @@
 //! Applies one change to many jobs in one request.
 
 use super::MasterService;
-use crate::errors::{store_error, unknown_job};
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection, JobSelector};
 use quipu_api::service::{Code, JobQuery, JobState, ServiceError};
+use quipu_master_jobs::errors::{store_error, unknown_job};
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::index::PausedBy;
 use quipu_master_store::reads::Reads;

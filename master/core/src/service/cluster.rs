@@ -1,7 +1,6 @@
 //! The master's service for the health, nodes and masters of a cluster.
 
 use super::{MasterService, run_to_completion};
-use crate::errors::store_error;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
@@ -9,6 +8,7 @@ use quipu_api::detail::{ClusterView, NodeAttempt};
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::service::{ClusterService, Code, MasterChange, MasterView, NodeView, ServiceError};
 use quipu_master_cluster::conflicts::ConflictingMaster;
+use quipu_master_jobs::errors::store_error;
 use quipu_spec::ids::NodeId;
 
 #[async_trait]

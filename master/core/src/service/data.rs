@@ -1,11 +1,11 @@
 //! The master's service for the tables that jobs read, and their results.
 
 use super::MasterService;
-use crate::errors::{no_uploads, store_error, unknown_job};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use quipu_api::service::{Code, DataService, NamespaceStorage, ServiceError, Upload};
+use quipu_master_jobs::errors::{no_uploads, store_error, unknown_job};
 use quipu_master_results::log::{ResultLog, split_into_chunks};
 use quipu_master_store::blobs::Blob;
 use quipu_master_store::memory::{HeldKind, charged_bytes};

@@ -1,8 +1,6 @@
 //! Builds the detailed views of jobs, attempts and the cluster.
 
 use super::MasterService;
-use crate::errors::{store_error, unknown_job};
-use crate::jobs::view::view_of;
 use quipu_api::detail::{
     AttemptList, ClusterView, FORMULAS_REPORTED_MAX, FormulaPlanView, JobDetail, JobTally, NODES_REPORTED_MAX,
     NodeAttempt, PausedView, RUNNING_REPORTED_MAX, RunningJob, ShardMap, StateCounts, StorageView,
@@ -11,6 +9,8 @@ use quipu_api::service::{ClusterService as _, JobState, JobView, ServiceError, S
 use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::program::{JobProgram, lost_metadata};
 use quipu_calc::totals::with_placeholders;
+use quipu_master_jobs::errors::{store_error, unknown_job};
+use quipu_master_jobs::view::view_of;
 use quipu_master_stages::figures::JobFigures;
 use quipu_master_store::ledger::StoredKind;
 use quipu_master_store::reads::Reads;

@@ -1,11 +1,11 @@
 //! The master's service for submitting and changing jobs.
 
 use super::{MasterService, run_to_completion};
-use crate::errors::{store_error, unknown_job};
-use crate::jobs::submission::JobOrigin;
 use async_trait::async_trait;
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
 use quipu_api::service::{Code, JobState, JobView, QueueService, ServiceError, SubmitRequest};
+use quipu_master_jobs::errors::{store_error, unknown_job};
+use quipu_master_jobs::submission::JobOrigin;
 use quipu_master_store::reads::Reads;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;

@@ -2,10 +2,6 @@
 //! a crash cannot submit a run twice.
 
 use super::{MasterService, run_to_completion};
-use crate::errors::store_error;
-use crate::jobs::opening::JobOpener;
-use crate::jobs::submission::JobOrigin;
-use crate::schedules::spec_of;
 use async_trait::async_trait;
 use quipu_api::calendar::CronPattern;
 use quipu_api::service::{
@@ -13,6 +9,10 @@ use quipu_api::service::{
 };
 use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::totals::bound_total;
+use quipu_master_jobs::errors::store_error;
+use quipu_master_jobs::opening::JobOpener;
+use quipu_master_jobs::schedules::spec_of;
+use quipu_master_jobs::submission::JobOrigin;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::keys::{KeyOwner, is_from_another_version, scoped_key};
 use quipu_master_store::ledger::{StorageReservation, StoredKind};
@@ -141,7 +141,7 @@ fn check(service: &MasterService, id: Option<ScheduleId>, spec: &ScheduleSpec) -
     check_job(&service.opener, &spec.job)?;
     check_earlier(&service.opener, id, &spec)?;
     if spec.job.sink.is_some() && !spec.job.worker_commits() {
-        return Err(crate::errors::repeated_sink());
+        return Err(quipu_master_jobs::errors::repeated_sink());
     }
     if spec.job.commit.is_some_and(|commit| commit.mode == CommitMode::Create) {
         let message = "every run of a recurring job writes to the same dataset; give --append or --overwrite";

@@ -2,11 +2,11 @@
 
 use super::watching::WatchState;
 use super::{MasterService, changes};
-use crate::errors::{store_error, unknown_job};
 use async_trait::async_trait;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quipu_api::detail::{AttemptList, JobDetail, JobTally, ShardMap};
 use quipu_api::service::{Code, JobQuery, JobState, JobView, NO_WORKER, ServiceError, StatusService};
+use quipu_master_jobs::errors::{store_error, unknown_job};
 use quipu_master_store::index::Index;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::sequencer::unix_ms;

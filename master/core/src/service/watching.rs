@@ -1,8 +1,8 @@
 //! Follows the changes of a job for a client that watches it.
 
 use super::MasterService;
-use crate::jobs::entry::JobEntry;
 use quipu_api::service::{JobState, JobView};
+use quipu_master_jobs::entry::JobEntry;
 use quipu_spec::ids::JobId;
 use std::sync::Arc;
 use std::time::Duration;

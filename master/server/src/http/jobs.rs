@@ -20,7 +20,7 @@ use quipu_api::detail::JobTally;
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection, JobSelector, SELECTION_BYTES_MAX};
 use quipu_api::service::{Code, JobQuery, JobState, JobView, SubmitRequest};
 use quipu_master_access::audit::AuditedSelection;
-use quipu_master_core::jobs::admission::{PRIORITY_MAX, check_priority};
+use quipu_master_jobs::admission::{PRIORITY_MAX, check_priority};
 use quipu_spec::access::{Caller, Namespace};
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::JobSpec;

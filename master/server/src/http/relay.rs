@@ -26,7 +26,7 @@ use quipu_api::service::Code;
 use quipu_master_access::pool::{PermitPool, PermitUsage, client_of};
 use quipu_master_access::shares::Claim;
 use quipu_master_cluster::leadership::{Lead, Leader, Leadership, ReplicaState};
-use quipu_master_core::errors::store_error;
+use quipu_master_jobs::errors::store_error;
 use quipu_master_store::{Store, StoreError};
 use quipu_net::link::PeerChannel;
 use quipu_spec::access::Caller;

@@ -17,7 +17,7 @@ use axum::response::{IntoResponse, Response};
 use quipu_api::api::{LOGIN_PATH, LOGOUT_PATH};
 use quipu_api::service::Code;
 use quipu_master_access::pool::client_of;
-use quipu_master_core::errors::store_error;
+use quipu_master_jobs::errors::store_error;
 use quipu_master_store::sequencer::unix_ms;
 use std::time::Duration;
 use utoipa::openapi::schema::{AdditionalProperties, Schema};

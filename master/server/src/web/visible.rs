@@ -2,7 +2,7 @@
 
 use quipu_api::detail::NodeAttempt;
 use quipu_api::service::{JobService, JobView, ServiceError};
-use quipu_master_core::errors::unknown_job;
+use quipu_master_jobs::errors::unknown_job;
 use quipu_spec::access::Caller;
 use quipu_spec::ids::{JobId, NodeId};
 use std::collections::BTreeMap;

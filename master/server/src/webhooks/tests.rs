@@ -2,8 +2,8 @@
 
 use super::*;
 use quipu_api::service::{JobState, QueueService, SubmitRequest};
-use quipu_master_core::jobs::admission::Admission;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
+use quipu_master_jobs::admission::Admission;
 use quipu_node::files::SharedDirs;
 use quipu_spec::job::{JobKind, JobSpec};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

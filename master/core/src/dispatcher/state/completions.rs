@@ -7,12 +7,12 @@ use crate::dispatcher::transfers::{
     OutputDestination, PullRequest, SHARD_OUTPUT_BYTES_MAX, StoredOutput, TransferError, TransferPeer, Transfers,
 };
 use crate::dispatcher::{Delivered, DispatcherMessage, selecting};
-use crate::jobs::attempts::Announced;
-use crate::jobs::recheck::Recheck;
 use bytes::Bytes;
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::reduce::JobReducers;
+use quipu_master_jobs::attempts::Announced;
+use quipu_master_jobs::recheck::Recheck;
 use quipu_master_store::StoreError;
 use quipu_master_store::command::CommandOutcome;
 use quipu_master_store::ledger::{RECORD_COPIES, StorageReservation};

@@ -3,7 +3,7 @@
 
 use super::DispatcherState;
 use crate::dispatcher::recording::CompletedOutput;
-use crate::jobs::entry::JobEntry;
+use quipu_master_jobs::entry::JobEntry;
 use quipu_master_stages::figures::{JobFigures, MeasuredShard, StageKey};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::ids::JobId;

@@ -3,9 +3,9 @@
 use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
 use crate::dispatcher::serving::{self, OpenedJob};
-use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_input::table_index::IndexProgress;
+use quipu_master_jobs::entry::JobEntry;
 use quipu_master_store::index::Index;
 use quipu_master_store::ledger::StorageReservation;
 use quipu_scheduler::SchedulerEvent;

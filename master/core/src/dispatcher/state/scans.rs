@@ -1,12 +1,12 @@
-//! Connects the scan of a job's table ([`JobScan`](crate::jobs::scan::JobScan)) with the scheduler.
+//! Connects the scan of a job's table ([`JobScan`](quipu_master_jobs::scan::JobScan)) with the scheduler.
 
 use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
-use crate::jobs::entry::JobEntry;
-use crate::jobs::scan::TICKET_ROWS;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::dataset::BlockOrder;
 use quipu_master_input::table_index::{IndexProgress, table_code};
+use quipu_master_jobs::entry::JobEntry;
+use quipu_master_jobs::scan::TICKET_ROWS;
 use quipu_net::tasks;
 use quipu_scheduler::{JobOutcome, SchedulerEvent};
 use quipu_spec::ids::JobId;

@@ -1,12 +1,12 @@
 //! Tests of submissions, retries and idempotency keys.
 
 use super::{Bench, spec, sweep};
-use crate::jobs::admission::Admission;
 use bytes::Bytes;
 use quipu_api::service::{
     Code, JobQuery, JobState, QueueService, ScheduleService, ServiceError, StatusService, SubmitRequest,
 };
 use quipu_master_eval::library::LibraryTable;
+use quipu_master_jobs::admission::Admission;
 use quipu_master_store::command::Command;
 use quipu_master_store::memory::HeldKind;
 use quipu_master_store::record::FunctionRecord;
@@ -88,7 +88,7 @@ async fn idempotency_key_survives_upgrade() {
     let request =
         |rows| SubmitRequest { spec: sweep(rows), traceparent: None, idempotency_key: Some("key".into()), token: None };
     let (command, _) =
-        bench.opener.submission(request(10), crate::jobs::submission::JobOrigin::Client).expect("admitted");
+        bench.opener.submission(request(10), quipu_master_jobs::submission::JobOrigin::Client).expect("admitted");
     let Command::Submit(mut job) = command else { panic!("{command:?}") };
     (job.spec, job.digest) = (without_a_default(&job.spec), [0; 32]);
     let schedule = |rows| -> quipu_spec::job::ScheduleSpec {

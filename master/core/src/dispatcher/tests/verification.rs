@@ -1,11 +1,11 @@
 //! Tests of repeating shards on other workers to compare their results.
 
 use super::{Bench, ready, results_of, sweep};
-use crate::jobs::admission::Admission;
 use bytes::Bytes;
 use quipu_api::service::{JobState, QueueService, StatusService};
 use quipu_api::statement::{DifferingRows, SignedStatement, Statement};
 use quipu_master_access::webhook_hosts::WebhookHosts;
+use quipu_master_jobs::admission::Admission;
 use quipu_net::wire::Payload;
 use std::sync::Arc;
 

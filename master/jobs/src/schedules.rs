@@ -17,7 +17,7 @@ const DUE_RUNS_MAX: u32 = 10_000;
 
 /// The statistics of one schedule's runs.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct ScheduleFigures {
+pub struct ScheduleFigures {
     pub schedule: ScheduleId,
     pub namespace: Namespace,
     /// The number of skipped runs, for any reason.
@@ -27,7 +27,7 @@ pub(crate) struct ScheduleFigures {
 
 /// A schedule's rules for runs that are late, or overlap an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RunRules {
+pub struct RunRules {
     pub missed: MissedRuns,
     /// The maximum delay in milliseconds of a missed run that is still caught up.
     pub missed_within_ms: Option<u64>,
@@ -37,7 +37,7 @@ pub(crate) struct RunRules {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ScheduleDecision {
+pub enum ScheduleDecision {
     /// No run is due before this time. `None` means that the pattern has no further run.
     Wait(Option<u64>),
     /// Submit the run that was due at this time.
@@ -52,7 +52,7 @@ pub(crate) enum ScheduleDecision {
 
 /// The treatment of runs that have not ended when the next one is submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EarlierRuns {
+pub enum EarlierRuns {
     /// Earlier runs, if any, continue concurrently.
     Continue,
     /// The new run waits for the earlier runs to end.
@@ -62,7 +62,7 @@ pub(crate) enum EarlierRuns {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SkipReason {
+pub enum SkipReason {
     /// The run was due while no master was running, or while the schedule was paused.
     Missed,
     /// An earlier run has not ended.
@@ -94,7 +94,7 @@ impl RunRules {
 
 /// Decides whether to submit, skip or wait for the next runs of a schedule. Runs up to `decided_ms` are already
 /// decided, and `is_busy` says whether a submitted run is unfinished.
-pub(crate) fn decide(
+pub fn decide(
     pattern: &CronPattern,
     decided_ms: u64,
     rules: &RunRules,

@@ -15,7 +15,7 @@ use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat, TableInput};
 use std::sync::Arc;
 
 /// The target size of a shard's output in bytes, so that a worker's memory does not grow with a job's rows.
-pub(crate) const SHARD_BYTES_TARGET: u64 = 4 * 1024 * 1024;
+pub const SHARD_BYTES_TARGET: u64 = 4 * 1024 * 1024;
 /// The number of formulas in a worker's first shard of an `eval`, before its rate is measured.
 const EVAL_INITIAL_ROWS: u64 = 64;
 /// The maximum number of formulas in a shard of an `eval`, since they travel with the lease.
@@ -35,7 +35,7 @@ const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
 /// decompresses the dictionaries of its first row group; that overhead would dominate short shards.
 const TABLE_TIME_FACTOR: u64 = 8;
 /// Shards of a columnar table have this many times more rows if the job filters rows or selects columns.
-pub(crate) const NARROWED_ROWS_FACTOR: u64 = 16;
+pub const NARROWED_ROWS_FACTOR: u64 = 16;
 /// The maximum rows per shard of a columnar table that is sorted and limited. The threshold tightens as a shard runs,
 /// so a longer shard can skip more of its pages.
 const THRESHOLD_SHARD_ROWS: u64 = 512 * BLOCK_ROWS;
@@ -61,20 +61,20 @@ const UNSORTED_SHARDS: u64 = 4;
 
 impl Admission {
     /// Returns the plan of a job that was admitted earlier, or `None` if its spec no longer compiles.
-    pub(crate) fn plan_of(&self, spec: &JobSpec) -> Option<JobPlan> {
+    pub fn plan_of(&self, spec: &JobSpec) -> Option<JobPlan> {
         let program = JobProgram::compile(&spec.shard_spec(), &self.limits.formula, TierChoice::Auto).ok()?;
         Some(self.plan(&program, spec))
     }
 
     /// Returns the memory for rows that wait for the sort of the job's client, if it is limited. Few rows wait if shards
     /// keep a threshold.
-    pub(super) fn unsorted_bytes_of(&self, spec: &JobSpec) -> Option<u64> {
+    pub(crate) fn unsorted_bytes_of(&self, spec: &JobSpec) -> Option<u64> {
         let is_sorted = spec.client_selects_rows() && !spec.row_sort_keys().is_empty();
         let keeps_many = spec.client_limit.is_none_or(|rows| rows > THRESHOLD_ROWS_MAX);
         if is_sorted && keeps_many { self.unsorted_bytes_max } else { None }
     }
 
-    pub(super) fn plan(&self, program: &JobProgram, spec: &JobSpec) -> JobPlan {
+    pub(crate) fn plan(&self, program: &JobProgram, spec: &JobSpec) -> JobPlan {
         let plan = plan(program, spec);
         let window_rows =
             WINDOW_BYTES_TARGET.checked_div(program.window_passes().iter().map(WindowPass::row_bytes).sum());
@@ -125,7 +125,7 @@ fn groups_all_rows(spec: &JobSpec) -> bool {
         && matches!(&spec.kind, JobKind::Map { condition: None, schema, .. } if schema.format.is_columnar())
 }
 
-pub(super) fn plan_window(pass: &WindowPass, job: &JobPlan) -> Result<(WindowPlan, Arc<ShardColumns>), ServiceError> {
+pub(crate) fn plan_window(pass: &WindowPass, job: &JobPlan) -> Result<(WindowPlan, Arc<ShardColumns>), ServiceError> {
     let spec = pass.arguments.spec();
     let JobPlan { granule, initial_rows, shard_rows_max, .. } = plan(&pass.arguments, spec);
     let in_columns = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());

@@ -19,13 +19,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The size of the range from which tickets are leased: more rows than any file has.
-pub(crate) const TICKET_ROWS: u64 = 1 << 48;
+pub const TICKET_ROWS: u64 = 1 << 48;
 /// The bytes that are read before the first lease. A smaller table needs no tickets.
 const HEAD_BYTES: u64 = 256 << 10;
 /// The number of read-ahead steps that fit into a scan's memory. One lease may span two steps.
 const KEPT_STEPS: u64 = 12;
 
-pub(crate) struct JobScan {
+pub struct JobScan {
     pub text: Arc<TextScan>,
     table_bytes: u64,
     /// The bytes that are read ahead at a time.
@@ -48,7 +48,7 @@ struct ScanLeases {
 
 impl JobScan {
     /// Returns the scan of a job, or `None` if it needs an index. Blocks on the disk.
-    pub(super) fn open(admission: &Admission, job: &AdmittedJob) -> Option<Self> {
+    pub(crate) fn open(admission: &Admission, job: &AdmittedJob) -> Option<Self> {
         let (bytes_max, spec) = (admission.scan_bytes_max?, &*job.spec);
         let JobKind::Map { input, schema, .. } = &spec.kind else { return None };
         // Window functions and the cache read the rows before their shards do. Runs and the shards of a retried job
@@ -85,19 +85,19 @@ impl JobScan {
     }
 
     /// Returns the order of the blocks in a pass over the rows, once shards may be leased.
-    pub(crate) fn order(&self, pass: u8) -> Option<BlockOrder> {
+    pub fn order(&self, pass: u8) -> Option<BlockOrder> {
         if pass == 0 { self.leases.lock().order } else { Some(BlockOrder::Fixed) }
     }
 
     /// Sets the view's row count if the scan is complete, or an extrapolated estimate while the scan is running.
-    pub(crate) fn show_rows(&self, view: &mut JobView) {
+    pub fn show_rows(&self, view: &mut JobView) {
         let progress @ ScanProgress { rows, bytes, is_complete, .. } = self.text.progress();
         let estimate = || (rows as f64 / bytes as f64 * self.table_bytes as f64) as u64;
         view.rows_total = is_complete.then_some(rows);
         view.rows_estimate = (rows > 0 && progress.is_open()).then(estimate);
     }
 
-    pub(crate) fn note_lease(&self, RowRange { first_row, rows }: RowRange, pass: u8) {
+    pub fn note_lease(&self, RowRange { first_row, rows }: RowRange, pass: u8) {
         let mut leases = self.leases.lock();
         leases.end = leases.end.max(first_row + rows);
         if pass == 0 && leases.order == Some(BlockOrder::Interleaved) {
@@ -106,7 +106,7 @@ impl JobScan {
     }
 
     /// Adjusts `plan` and `done` for the scan before they are submitted to the scheduler.
-    pub(crate) fn schedule(&self, plan: &mut JobPlan, done: &mut Done, pass: u8) {
+    pub fn schedule(&self, plan: &mut JobPlan, done: &mut Done, pass: u8) {
         // Do not prefetch shards of whole row groups: they are large, and a waiting shard's text stays in memory.
         plan.prefetches &= self.reduces || plan.granule == BLOCK_ROWS;
         if self.order(pass) != Some(BlockOrder::Interleaved) {
@@ -136,7 +136,7 @@ impl JobScan {
     }
 
     /// Returns whether the dispatcher of `epoch` must start [`Self::read_ahead`] now.
-    pub(crate) fn begin_reading(&self, plan: &JobPlan, epoch: Epoch) -> bool {
+    pub fn begin_reading(&self, plan: &JobPlan, epoch: Epoch) -> bool {
         let mut leases = self.leases.lock();
         // The reader of an earlier dispatcher does not report to this one.
         let is_due = leases.order.is_none() || leases.reader.is_some() || self.goal(&leases, plan).is_some();
@@ -144,7 +144,7 @@ impl JobScan {
     }
 
     /// Reads the rows of the next leases, and calls `report` after each step. Blocks on the disk.
-    pub(crate) fn read_ahead(&self, plan: &JobPlan, epoch: Epoch, report: &dyn Fn()) {
+    pub fn read_ahead(&self, plan: &JobPlan, epoch: Epoch, report: &dyn Fn()) {
         self.text.read_until(&|progress| progress.bytes >= HEAD_BYTES);
         let is_interleaved = self.reduces && !self.text.progress().has_ended();
         let order = if is_interleaved { BlockOrder::Interleaved } else { BlockOrder::Fixed };

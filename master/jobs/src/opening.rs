@@ -1,11 +1,11 @@
 //! Opens a job: builds its in-memory entry from its stored state.
 
+use crate::admission::{Admission, AdmittedJob};
+use crate::entry::{JobEntry, JobTable};
 use crate::errors::{no_uploads, store_error, unknown_job, unknown_upload};
-use crate::jobs::admission::{Admission, AdmittedJob};
-use crate::jobs::entry::{JobEntry, JobTable};
-use crate::jobs::lookups::LookupFiles;
-use crate::jobs::recheck::{Recheck, SignBytes};
-use crate::jobs::scan::JobScan;
+use crate::lookups::LookupFiles;
+use crate::recheck::{Recheck, SignBytes};
+use crate::scan::JobScan;
 use crate::schedules::ScheduledUploads;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -64,7 +64,7 @@ quipu_spec::impl_send_sync!(JobOpener { store, admission, uploads, results, ledg
 
 impl JobOpener {
     /// Opens a job. Blocks on the disk. Fails if its table is gone.
-    pub(crate) fn open(&self, job: JobId, admitted: AdmittedJob) -> Result<JobEntry, ServiceError> {
+    pub fn open(&self, job: JobId, admitted: AdmittedJob) -> Result<JobEntry, ServiceError> {
         let record = self.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let recorded = self.recorded(job, &admitted)?;
         if let Some(fetch) = self.fetch_uploads([&*admitted.spec]) {
@@ -109,7 +109,7 @@ impl JobOpener {
     }
 
     /// Returns a future that fetches the jobs' uploads from other masters, or `None` if this master has them all.
-    pub(crate) fn fetch_uploads<'a>(
+    pub fn fetch_uploads<'a>(
         &self,
         specs: impl IntoIterator<Item = &'a JobSpec>,
     ) -> Option<BoxFuture<'static, Result<(), ServiceError>>> {
@@ -129,7 +129,7 @@ impl JobOpener {
     }
 
     /// Returns the recorded outputs of a job that no master has any more. Blocks.
-    pub(crate) fn lost_outputs(&self, job: JobId) -> Result<Vec<OutputBlob>, ServiceError> {
+    pub fn lost_outputs(&self, job: JobId) -> Result<Vec<OutputBlob>, ServiceError> {
         let ResultStorage::Disk { dir, .. } = &self.results else { return Ok(Vec::new()) };
         let mut missing = blobs::outputs(&self.store, job).map_err(store_error)?;
         missing.retain(|blob| blobs::locate(&*self.store, dir, blob).is_none());
@@ -144,7 +144,7 @@ impl JobOpener {
     }
 
     /// Marks shards to be run again if no master has their outputs any more. Blocks.
-    pub(crate) fn run_lost_again(&self, job: JobId, epoch: Epoch) -> Result<(), ServiceError> {
+    pub fn run_lost_again(&self, job: JobId, epoch: Epoch) -> Result<(), ServiceError> {
         if self.store.progress(job).map_err(store_error)?.shards == 0 {
             return Ok(());
         }
@@ -174,18 +174,18 @@ impl JobOpener {
     }
 
     /// Returns a job's spec with all planning steps so far applied.
-    pub(crate) fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
+    pub fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
         match self.store.planned_spec(job).map_err(store_error)? {
             Some(json) => parse_spec(job, &json),
             None => self.submitted_spec(job),
         }
     }
 
-    pub(crate) fn submitted_spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
+    pub fn submitted_spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
         parse_spec(job, &self.store.spec(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?)
     }
 
-    pub(crate) fn recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
+    pub fn recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
         loop {
             let recorded = self.read_recorded(job, admitted)?;
             // Read again if the progress has changed: a checkpoint from before the job was postponed may have finished
@@ -231,7 +231,7 @@ impl JobOpener {
     }
 
     /// Returns the location of a job's results on the disk, or `None` if results are kept in memory.
-    pub(crate) fn disk_results(&self, job: JobId, namespace: &Namespace) -> Option<DiskResults> {
+    pub fn disk_results(&self, job: JobId, namespace: &Namespace) -> Option<DiskResults> {
         match &self.results {
             ResultStorage::Memory => None,
             ResultStorage::Disk { dir, job_bytes_max } => Some(DiskResults {
@@ -245,7 +245,7 @@ impl JobOpener {
         }
     }
 
-    pub(crate) fn remove_results(&self, job: JobId) {
+    pub fn remove_results(&self, job: JobId) {
         let ResultStorage::Disk { dir, .. } = &self.results else { return };
         self.ledger.document_removed(job);
         match blobs::remove(dir, job) {
@@ -256,7 +256,7 @@ impl JobOpener {
 
     /// Removes result files left by a crash: those of jobs that were removed, or have no results. Only a leader may
     /// call this, because a follower may not know every job yet.
-    pub(crate) fn sweep_results(&self, jobs: &JobTable) {
+    pub fn sweep_results(&self, jobs: &JobTable) {
         let ResultStorage::Disk { dir, .. } = &self.results else { return };
         for job in blobs::jobs(dir) {
             let is_orphan = match jobs.index(|index| index.state(job)) {
@@ -272,7 +272,7 @@ impl JobOpener {
 
     /// Charges the results and large partials that are stored in the job log to their namespaces. This reads all of
     /// them, so a new leader runs it in the background.
-    pub(crate) fn count_documents(&self, jobs: &JobTable) {
+    pub fn count_documents(&self, jobs: &JobTable) {
         let namespace_of = |job| jobs.index(|index| index.namespace_of(job));
         let count = |lengths: Result<Vec<(JobId, u64)>, StoreError>| {
             let lengths = lengths.inspect_err(|error| tracing::warn!(%error, "count the records of reductions"));
@@ -295,7 +295,7 @@ impl JobOpener {
 
     /// Like [`Self::check_input`], but requires the complete upload. If a job was accepted during its upload, that
     /// upload may have been aborted, and another namespace may have sent the same digest.
-    pub(super) fn check_upload(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+    pub(crate) fn check_upload(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         let JobKind::Map { input, .. } = &spec.kind else { return Ok(()) };
         let Some(digest) = input.upload() else { return Ok(()) };
         match &self.uploads {
@@ -306,13 +306,13 @@ impl JobOpener {
 
     /// Returns a job's upload if the job may read it while it is still arriving. A job with retries must wait for the
     /// whole upload, because an aborted upload would fail it permanently.
-    pub(super) fn early_input<'a>(&'a self, spec: &'a JobSpec) -> Option<(&'a Uploads, &'a str)> {
+    pub(crate) fn early_input<'a>(&'a self, spec: &'a JobSpec) -> Option<(&'a Uploads, &'a str)> {
         let JobKind::Map { input: TableInput::Uploaded { digest }, schema, .. } = &spec.kind else { return None };
         (!schema.format.is_columnar() && spec.queue.retries == 0).then_some((self.uploads.as_deref()?, digest))
     }
 
     /// Returns the location of a shared file. Fails if the namespace may not read the path.
-    pub(super) fn shared_location(&self, namespace: &Namespace, path: &str) -> Result<TableLocation, ServiceError> {
+    pub(crate) fn shared_location(&self, namespace: &Namespace, path: &str) -> Result<TableLocation, ServiceError> {
         let dir = self.admission.get().dir_of(namespace, path)?;
         Ok(TableLocation { path: PathBuf::from(path), dir, version: None })
     }

@@ -14,7 +14,7 @@ pub struct DataZones {
 
 impl DataZones {
     /// Returns the zone of the job's first file.
-    pub(crate) fn for_job(&self, spec: &JobSpec) -> Option<Arc<str>> {
+    pub fn for_job(&self, spec: &JobSpec) -> Option<Arc<str>> {
         let JobKind::Map { input, .. } = &spec.kind else { return None };
         let location = match input {
             TableInput::Shared { path, .. } => Some(path),

@@ -18,13 +18,13 @@ const PARTITION_COLUMNS_MAX: usize = 16;
 
 impl Admission {
     /// Returns the shared directories and URLs that the jobs of a namespace may read.
-    pub(crate) fn table_access(&self, namespace: &Namespace) -> TableAccess {
+    pub fn table_access(&self, namespace: &Namespace) -> TableAccess {
         let (dirs, urls) = (self.dirs_of(namespace), self.urls_of(namespace));
         TableAccess { dirs, urls, stores: Arc::clone(&self.stores), limits: self.limits.clone() }
     }
 
     /// Refuses a dataset with parts at paths or URLs that the namespace may not read.
-    pub(super) fn check_parts(&self, namespace: &Namespace, dataset: &Dataset) -> Result<(), ServiceError> {
+    pub(crate) fn check_parts(&self, namespace: &Namespace, dataset: &Dataset) -> Result<(), ServiceError> {
         let urls = self.urls_of(namespace);
         dataset.parts.iter().try_for_each(|part| match &part.place {
             PartLocation::Shared { path, .. } => self.dir_of(namespace, path).map(drop),
@@ -36,7 +36,7 @@ impl Admission {
     }
 
     /// Refuses a sink that the namespace may not write to, or whose options are invalid for the job.
-    pub(super) fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
+    pub(crate) fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
         self.check_output(&spec.queue.namespace, &sink.folder)?;
         let has_rows = !matches!(spec.kind, JobKind::Eval { .. });
         let has_run = sink.run.len() == 32 && sink.run.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -89,7 +89,7 @@ impl Admission {
     }
 
     /// Returns the directories and URLs that are configured for a namespace.
-    pub(crate) fn storage_of(&self, namespace: &Namespace) -> NamespaceStorage {
+    pub fn storage_of(&self, namespace: &Namespace) -> NamespaceStorage {
         let own = self.namespaces.get(namespace).cloned().unwrap_or_default();
         let paths = |own: Option<Vec<PathBuf>>, all: &SharedDirs| {
             let all = if let SharedDirs::Below(all) = all { &all[..] } else { &[] };

@@ -10,7 +10,7 @@ impl Admission {
     /// Reserves capacity for the jobs being submitted; `more` has their number per namespace. They count as pending
     /// until [`Index::arrived`], so that concurrent requests cannot reserve the same capacity. If too many jobs are
     /// pending, fails with the kind `Busy` and a retry delay.
-    pub(crate) fn reserve_capacity(
+    pub fn reserve_capacity(
         &self,
         jobs: &mut Index,
         opener: Opener,

@@ -21,7 +21,7 @@ fn first_shared_file(spec: &JobSpec) -> Option<&str> {
 
 impl JobOpener {
     /// Names the storage of jobs without accessing it. Returns `None` if they use none, and in an embedded cluster.
-    pub(crate) fn storage_name<'a>(&self, specs: impl IntoIterator<Item = &'a JobSpec>) -> Option<StorageName> {
+    pub fn storage_name<'a>(&self, specs: impl IntoIterator<Item = &'a JobSpec>) -> Option<StorageName> {
         if !self.store.is_durable() {
             return None;
         }
@@ -43,7 +43,7 @@ impl JobOpener {
     }
 
     /// Returns a function that blocks while the mount of a job's table hangs. Errors are left to the table's readers.
-    pub(crate) fn mount_probe(&self, spec: &JobSpec) -> Option<impl FnOnce() + Send + use<>> {
+    pub fn mount_probe(&self, spec: &JobSpec) -> Option<impl FnOnce() + Send + use<>> {
         if !self.store.is_durable() {
             return None;
         }

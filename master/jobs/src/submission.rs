@@ -1,11 +1,11 @@
 //! Turns a request for a new job into the command that accepts it.
 
+use crate::admission::AdmittedJob;
 use crate::errors::{repeated_sink, store_error};
-use crate::jobs::admission::AdmittedJob;
-use crate::jobs::lookups::LookupFiles;
-use crate::jobs::opening::JobOpener;
-use crate::jobs::planning::CheckedJob;
-use crate::jobs::totals::stale_total;
+use crate::lookups::LookupFiles;
+use crate::opening::JobOpener;
+use crate::planning::CheckedJob;
+use crate::totals::stale_total;
 use bytes::Bytes;
 use quipu_api::service::{Code, ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
@@ -34,7 +34,7 @@ const FUNCTIONS_FACTOR: u64 = 6;
 
 /// The submitter of a new job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum JobOrigin {
+pub enum JobOrigin {
     Client,
     /// A retry of this job, with the same spec.
     Retry(JobId),
@@ -52,7 +52,7 @@ pub(crate) enum JobOrigin {
 
 impl JobOrigin {
     /// Returns false if a job's tables are not opened until it starts.
-    pub(crate) fn may_open_tables(self, spec: &JobSpec) -> bool {
+    pub fn may_open_tables(self, spec: &JobSpec) -> bool {
         match self {
             Self::Client => !spec.is_unresolved() || spec.queue.after.is_empty(),
             Self::Retry(_) | Self::Schedule { .. } => spec.sources.is_none(),
@@ -63,9 +63,9 @@ impl JobOrigin {
 
 impl JobOpener {
     /// Checks a new job, and builds the command that accepts it. Every submission goes through here, whatever its
-    /// origin, and must have reserved capacity ([`crate::jobs::entry::JobTable::reserve_capacity`]).
+    /// origin, and must have reserved capacity ([`crate::entry::JobTable::reserve_capacity`]).
     /// Fails if the job is invalid, or its namespace does not allow it.
-    pub(crate) fn submission(
+    pub fn submission(
         &self,
         mut request: SubmitRequest,
         origin: JobOrigin,
@@ -175,7 +175,7 @@ impl JobOpener {
 
     /// Reserves memory for the namespace's functions that [`Self::submission`] will copy into a job. Hold the charge
     /// until the job is recorded. Fails with [`Code::BodyMemory`].
-    pub(crate) fn charge_functions(&self, spec: &JobSpec) -> Result<Option<Charge>, ServiceError> {
+    pub fn charge_functions(&self, spec: &JobSpec) -> Result<Option<Charge>, ServiceError> {
         let (admission, namespace) = (self.admission.get(), &spec.queue.namespace);
         if !admission.library.has_own(namespace) {
             return Ok(None);
@@ -192,7 +192,7 @@ impl JobOpener {
 
     /// Checks that a job may read its table. An upload belongs to the namespaces that have sent it; all others get
     /// [`Code::UnknownUpload`].
-    pub(crate) fn check_input(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+    pub fn check_input(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         if let Some(sources) = spec.sources.as_ref().filter(|sources| !sources.is_resolved) {
             let mut fixed = JobSpec { sources: None, ..spec.clone() };
             fixed.lookups.retain(|name, _| !sources.lookups.contains_key(name));
@@ -206,7 +206,7 @@ impl JobOpener {
     }
 
     /// Pins the current versions of a job's shared files, which other programs may change. Blocks on their disk.
-    pub(super) fn note_version(&self, spec: &mut JobSpec, origin: JobOrigin) -> Result<(), ServiceError> {
+    pub(crate) fn note_version(&self, spec: &mut JobSpec, origin: JobOrigin) -> Result<(), ServiceError> {
         /// Opening fewer files takes less time than starting a thread.
         const THREAD_FILES_MIN: usize = 64;
         let total = bound_total(spec).or_else(|| value_of_earlier_pass(spec));
@@ -241,7 +241,7 @@ impl JobOpener {
 
 /// Returns the store's record for a newly accepted job. The first `defined` function definitions in `spec` came from
 /// the client.
-pub(super) fn new_job(
+pub(crate) fn new_job(
     spec: &JobSpec,
     defined: usize,
     rows_total: Option<u64>,
@@ -312,7 +312,7 @@ fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32
     Ok(*blake3::hash(&json).as_bytes())
 }
 
-pub(super) fn to_json(spec: &JobSpec) -> Result<Vec<u8>, ServiceError> {
+pub(crate) fn to_json(spec: &JobSpec) -> Result<Vec<u8>, ServiceError> {
     let failure = |cause| ServiceError::new(Code::BadSpec, format!("write the job's spec: {cause}"));
     spec.to_json().map(String::into_bytes).map_err(failure)
 }

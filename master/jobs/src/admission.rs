@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The maximum length in bytes of a job's name, which is shown in tables and logs.
-pub(super) const NAME_BYTES_MAX: usize = 128;
+pub(crate) const NAME_BYTES_MAX: usize = 128;
 /// The maximum length in bytes of a label's name, and of its value.
 const LABEL_BYTES_MAX: usize = 128;
 /// The highest job priority. The lowest is `-PRIORITY_MAX`.
@@ -90,22 +90,22 @@ pub struct AdmittedJob {
 
 impl AdmittedJob {
     /// Returns whether workers merge the job's groups, or its sorted or limited rows, in a stage after its shards.
-    pub(crate) fn workers_merge(&self) -> bool {
+    pub fn workers_merge(&self) -> bool {
         self.spec.sink.is_some() && (self.spec.reduces() || self.spec.selects_rows())
     }
 
     /// Returns whether the job's result is a list of files, produced by a stage after its shards.
-    pub(crate) fn ends_with_stage(&self) -> bool {
+    pub fn ends_with_stage(&self) -> bool {
         self.workers_merge() || self.spec.worker_commits()
     }
 
     /// Returns whether the job ends early once it has produced enough rows for its limit.
-    pub(crate) fn stops_at_limit(&self) -> bool {
+    pub fn stops_at_limit(&self) -> bool {
         self.selector.is_some() && self.spec.sort.is_empty()
     }
 
     /// Returns whether the shards' outputs are stored as the job's results, or as the input of [`Self::selector`].
-    pub(crate) fn has_row_results(&self) -> bool {
+    pub fn has_row_results(&self) -> bool {
         self.reducers.is_none() && !self.ends_with_stage()
     }
 }
@@ -138,7 +138,7 @@ impl Admission {
 
     /// Applies the rules that only new jobs must meet: the current restrictions on functions, webhook hosts and queue
     /// options. Also adds the definitions of the cluster's functions that the job calls.
-    pub(super) fn complete_new(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
+    pub(crate) fn complete_new(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
         self.check_queue_options(&spec.queue)?;
         if let Some(url) = &spec.queue.notify {
             self.webhooks.check(url)?;
@@ -199,7 +199,7 @@ impl Admission {
     }
 
     /// Runs the checks that are possible before a job's tables are resolved.
-    pub(super) fn check_unresolved(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+    pub(crate) fn check_unresolved(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         self.check_settings(spec)?;
         check_sources(spec, &self.table_access(&spec.queue.namespace))
     }
@@ -227,7 +227,7 @@ impl Admission {
 
     /// Checks a job and plans it. An error in a formula has the kind `Invalid` and a position; other errors have the
     /// kind `Usage`.
-    pub(crate) fn admit(&self, spec: &JobSpec) -> Result<AdmittedJob, ServiceError> {
+    pub fn admit(&self, spec: &JobSpec) -> Result<AdmittedJob, ServiceError> {
         self.check_settings(spec)?;
         if let Some(total) = unbound_total(spec, &self.limits.formula) {
             let message = format!(
@@ -322,7 +322,7 @@ impl Admission {
 
     /// Restricts `symbols` to the namespace's functions and profile, and adds the definitions of the namespace's and
     /// the cluster's functions that `formulas` call.
-    pub(crate) fn complete<'f>(
+    pub fn complete<'f>(
         &self,
         namespace: &Namespace,
         symbols: &mut SymbolPolicy,
@@ -337,7 +337,7 @@ impl Admission {
         self.namespaces.get(namespace).is_some_and(|quota| quota.end_user == Some(true))
     }
 
-    pub(crate) fn function_set(&self, namespace: &Namespace) -> FunctionSet {
+    pub fn function_set(&self, namespace: &Namespace) -> FunctionSet {
         self.namespaces.get(namespace).and_then(|quota| quota.functions).unwrap_or(FunctionSet::All)
     }
 }

@@ -7,7 +7,7 @@ use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::ids::JobId;
 
 /// Returns the view of a job's record. Fields that only a running job has are empty.
-pub(crate) fn view_of(id: JobId, record: &JobRecord) -> JobView {
+pub fn view_of(id: JobId, record: &JobRecord) -> JobView {
     let facts = &record.fixed;
     let verified = record.verified.unwrap_or_default();
     let until_ms = record.ended_at_ms.unwrap_or_else(unix_ms);
@@ -51,7 +51,7 @@ pub(crate) fn view_of(id: JobId, record: &JobRecord) -> JobView {
 
 /// Returns the view of an unfinished job. Its record gets the counts of rows and shards only when it ends, so they come
 /// from `progress`.
-pub(crate) fn view_with_progress(id: JobId, record: &JobRecord, progress: &Progress) -> JobView {
+pub fn view_with_progress(id: JobId, record: &JobRecord, progress: &Progress) -> JobView {
     let mut view = view_of(id, record);
     (view.rows_done, view.shards.done) = (progress.rows(), progress.shards);
     (view.rows_failed, view.row_errors) = (progress.failed, progress.errors.clone());

@@ -1,8 +1,8 @@
 //! Turns the dependencies between schedules into dependencies between their runs.
 
+use crate::entry::JobTable;
 use crate::errors::store_error;
-use crate::jobs::entry::JobTable;
-use crate::jobs::opening::JobOpener;
+use crate::opening::JobOpener;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_master_store::reads::Reads;
 use quipu_spec::ids::{JobId, ScheduleId};
@@ -11,7 +11,7 @@ use quipu_spec::job::{Dependency, DependencyEnd};
 impl JobOpener {
     /// Returns the unfinished latest runs of `schedules`, as dependencies. Fails if a schedule's latest run has ended
     /// without success, or it has none. Blocks.
-    pub(crate) fn unfinished_runs_of(
+    pub fn unfinished_runs_of(
         &self,
         schedules: &[ScheduleId],
         jobs: &JobTable,

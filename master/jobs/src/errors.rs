@@ -9,13 +9,13 @@ pub(crate) fn unknown_upload(digest: &str) -> ServiceError {
 }
 
 /// Returns the error for repeating a job whose workers write a dataset.
-pub(crate) fn repeated_sink() -> ServiceError {
+pub fn repeated_sink() -> ServiceError {
     let message = "a job whose workers write a dataset can't be repeated without a \"commit\" in its spec; run \
                    its command again, or use quipu submit --direct";
     ServiceError::new(Code::BadField, message)
 }
 
 /// Returns the error for an upload to an embedded cluster.
-pub(crate) fn no_uploads() -> ServiceError {
+pub fn no_uploads() -> ServiceError {
     ServiceError::new(Code::NoUploads, "an embedded cluster reads files itself and takes no uploads")
 }

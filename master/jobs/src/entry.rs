@@ -2,13 +2,13 @@
 //! directly. Only an active job has an entry. For other jobs, the index has the few fields that are always needed and
 //! the store has the rest.
 
-use crate::jobs::admission::{Admission, AdmittedJob};
-use crate::jobs::attempts::AttemptTable;
-use crate::jobs::lookups::LookupFiles;
-use crate::jobs::recheck::Recheck;
-use crate::jobs::scan::JobScan;
-use crate::jobs::view::view_with_progress;
+use crate::admission::{Admission, AdmittedJob};
+use crate::attempts::AttemptTable;
+use crate::lookups::LookupFiles;
+use crate::recheck::Recheck;
+use crate::scan::JobScan;
 use crate::schedules::ScheduleFigures;
+use crate::view::view_with_progress;
 use parking_lot::{Mutex, MutexGuard};
 use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
 use quipu_calc::budget::Charge;
@@ -39,26 +39,26 @@ use tokio::sync::{Notify, watch};
 const SPARED_PART: u64 = 8;
 
 pub struct JobEntry {
-    pub(crate) id: JobId,
+    pub id: JobId,
     /// The accepted spec and its plan.
-    pub(crate) admitted: AdmittedJob,
-    pub(crate) traceparent: Option<String>,
-    pub(crate) accepted_at: Instant,
+    pub admitted: AdmittedJob,
+    pub traceparent: Option<String>,
+    pub accepted_at: Instant,
     /// The number of retries left for failures that the job did not cause.
-    pub(crate) retries_left: u32,
+    pub retries_left: u32,
     /// The number of retries so far.
-    pub(crate) retries: u32,
-    pub(crate) results: Arc<ResultLog>,
+    pub retries: u32,
+    pub results: Arc<ResultLog>,
     /// The byte offsets of the table's records, for a `map` without a `scan`.
-    pub(crate) index: Option<Arc<RowIndex>>,
-    pub(crate) scan: Option<Arc<JobScan>>,
+    pub index: Option<Arc<RowIndex>>,
+    pub scan: Option<Arc<JobScan>>,
     /// Whether the job is suspended until there is disk space for its results.
-    pub(crate) is_held: AtomicBool,
+    pub is_held: AtomicBool,
     /// Set if the job verifies another job by executing its shards again.
-    pub(crate) recheck: Option<Recheck>,
-    pub(crate) lookups: Arc<LookupFiles>,
+    pub recheck: Option<Recheck>,
+    pub lookups: Arc<LookupFiles>,
     /// The job whose totals this job computes.
-    pub(crate) totals_for: Option<JobId>,
+    pub totals_for: Option<JobId>,
     recorded: Mutex<Recorded>,
     /// The memory budget reserved for the job's in-memory data.
     memory: Mutex<Option<Charge>>,
@@ -86,7 +86,7 @@ quipu_spec::impl_send_sync!(JobEntry {
 
 impl JobEntry {
     /// Creates the entry of a job that is becoming active, with its recorded progress.
-    pub(crate) fn new(
+    pub fn new(
         id: JobId,
         record: &JobRecord,
         age: Duration,
@@ -119,7 +119,7 @@ impl JobEntry {
 
     /// Returns how many shards were verified while the job was active. For a verification job, these are the shards of
     /// the job that it checks.
-    pub(crate) fn verified(&self) -> Option<VerifiedCounts> {
+    pub fn verified(&self) -> Option<VerifiedCounts> {
         if let Some(recheck) = &self.recheck {
             return Some(recheck.verified());
         }
@@ -127,22 +127,22 @@ impl JobEntry {
         (shards > 0).then_some(VerifiedCounts { job: self.id, shards, alone })
     }
 
-    pub(crate) fn rows_total(&self) -> Option<u64> {
+    pub fn rows_total(&self) -> Option<u64> {
         self.view.borrow().rows_total
     }
 
     /// Returns the order of the blocks in the current pass, if the job has a scan and may lease shards.
-    pub(crate) fn block_order(&self) -> Option<BlockOrder> {
+    pub fn block_order(&self) -> Option<BlockOrder> {
         self.scan.as_ref()?.order(self.recorded().pass())
     }
 
     /// Returns whether the ranges of the job's shards are tickets instead of row numbers.
-    pub(crate) fn leases_tickets(&self) -> bool {
+    pub fn leases_tickets(&self) -> bool {
         self.block_order() == Some(BlockOrder::Interleaved)
     }
 
     /// Stops the indexing or the scan of the job's table.
-    pub(crate) fn stop_reading(&self) {
+    pub fn stop_reading(&self) {
         if let Some(index) = &self.index {
             index.stop();
         }
@@ -152,28 +152,28 @@ impl JobEntry {
         }
     }
 
-    pub(crate) fn view(&self) -> JobView {
+    pub fn view(&self) -> JobView {
         self.timed(self.view.borrow().clone())
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<JobView> {
+    pub fn subscribe(&self) -> watch::Receiver<JobView> {
         self.view.subscribe()
     }
 
     /// Fills in the running time of a job that has not ended.
-    pub(crate) fn timed(&self, mut view: JobView) -> JobView {
+    pub fn timed(&self, mut view: JobView) -> JobView {
         if !view.state.is_final() {
             view.elapsed_ms = self.age_ms();
         }
         view
     }
 
-    pub(crate) fn update(&self, change: impl FnOnce(&mut JobView)) {
+    pub fn update(&self, change: impl FnOnce(&mut JobView)) {
         self.view.send_modify(change);
     }
 
     /// Publishes the job's priority and whether it is paused. Returns whether either has changed.
-    pub(crate) fn show_terms(&self, priority: i8, paused: bool) -> bool {
+    pub fn show_terms(&self, priority: i8, paused: bool) -> bool {
         self.view.send_if_modified(|view| {
             let before = (view.priority, view.paused);
             (view.priority, view.paused) = (priority, paused);
@@ -182,7 +182,7 @@ impl JobEntry {
     }
 
     /// Copies the count and the errors of the recorded failed rows to the job's view.
-    pub(crate) fn show_failed_rows(&self) {
+    pub fn show_failed_rows(&self) {
         let (failed, errors) = {
             let recorded = self.recorded();
             (recorded.progress.failed, recorded.progress.errors.clone())
@@ -191,7 +191,7 @@ impl JobEntry {
     }
 
     /// Ends the streamed results before the first of `errors`, if a failed row fails the job.
-    pub(crate) fn end_results_before(&self, errors: &[RowError]) {
+    pub fn end_results_before(&self, errors: &[RowError]) {
         if self.admitted.plan.fail_fast
             && let Some(error) = errors.first()
         {
@@ -199,12 +199,12 @@ impl JobEntry {
         }
     }
 
-    pub(crate) fn age_ms(&self) -> u64 {
+    pub fn age_ms(&self) -> u64 {
         u64::try_from(self.accepted_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Moves the job to a state if [`JobState`] allows it; returns whether it did.
-    pub(crate) fn set_state(&self, next: JobState, error: Option<ServiceError>) -> bool {
+    pub fn set_state(&self, next: JobState, error: Option<ServiceError>) -> bool {
         let elapsed_ms = self.age_ms();
         self.view.send_if_modified(|view| {
             let legal = view.state.may_become(next);
@@ -225,24 +225,24 @@ impl JobEntry {
 
     /// Charges an active job's merged partials and table index to the memory budget. Spills or compacts groups if they
     /// do not fit. Fails with [`Code::JobMemory`] if they still do not fit.
-    pub(crate) fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
+    pub fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         self.charge_without_compacting(ledger).or_else(|_| {
             self.recorded().shrink(self.spill_space()).map_err(job_error)?;
             self.charge_without_compacting(ledger)
         })
     }
 
-    pub(crate) fn spill_space(&self) -> SpillSpace<'_> {
+    pub fn spill_space(&self) -> SpillSpace<'_> {
         self.results.disk().map(|disk| disk as _)
     }
 
     /// Returns the bytes of memory that the job's merged partials take.
-    pub(crate) fn partial_bytes(&self) -> u64 {
+    pub fn partial_bytes(&self) -> u64 {
         self.recorded().reducers.as_ref().map_or(0, JobReducers::memory_bytes)
     }
 
     /// Like [`Self::charge_memory`], but never spills or compacts groups, which is slow.
-    pub(crate) fn charge_without_compacting(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
+    pub fn charge_without_compacting(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
         let bytes = self.partial_bytes()
             + self.index.as_ref().map_or(0, |index| index.memory_bytes())
             + self.scan.as_ref().map_or(0, |scan| scan.text.index_bytes());
@@ -272,7 +272,7 @@ impl JobEntry {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RunningCounts {
+pub struct RunningCounts {
     /// The number of shards that wait for another attempt.
     pub shards_queued: u64,
     pub shards_leased: u64,
@@ -281,7 +281,7 @@ pub(crate) struct RunningCounts {
 }
 
 /// A reservation for jobs that are being submitted. They count as pending until it is dropped.
-pub(crate) struct ArrivingJobs {
+pub struct ArrivingJobs {
     table: Arc<JobTable>,
     jobs: BTreeMap<Namespace, usize>,
 }
@@ -316,10 +316,10 @@ pub struct JobTable {
     keeps_entries: bool,
     schedules_changed: AtomicBool,
     /// A lock that serialises pausing and resuming the queue or a namespace.
-    pub(crate) pausing: tokio::sync::Mutex<()>,
+    pub pausing: tokio::sync::Mutex<()>,
     schedule_figures: Mutex<Arc<[ScheduleFigures]>>,
-    pub(crate) attempts: AttemptTable,
-    pub(crate) storage_calls: StorageCalls,
+    pub attempts: AttemptTable,
+    pub storage_calls: StorageCalls,
 }
 
 quipu_spec::impl_send_sync!(JobTable {
@@ -392,7 +392,7 @@ impl JobTable {
     }
 
     /// Returns up to `most` ended jobs that may be removed.
-    pub(crate) fn outdated(&self, now_ms: u64, kept_max: usize, most: usize) -> Vec<JobId> {
+    pub fn outdated(&self, now_ms: u64, kept_max: usize, most: usize) -> Vec<JobId> {
         let inner = self.inner.lock();
         let awaits_reader = |entry: &Arc<JobEntry>| {
             !entry.results.is_taken() && entry.age_ms() < entry.view.borrow().elapsed_ms + UNREAD_KEPT_MS
@@ -402,16 +402,16 @@ impl JobTable {
     }
 
     /// Returns whether schedules have changed since the last call.
-    pub(crate) fn take_schedules_changed(&self) -> bool {
+    pub fn take_schedules_changed(&self) -> bool {
         self.schedules_changed.swap(false, Ordering::Acquire)
     }
 
     /// Returns the statistics of the schedules as the dispatcher last read them, ordered by id.
-    pub(crate) fn schedule_figures(&self) -> Arc<[ScheduleFigures]> {
+    pub fn schedule_figures(&self) -> Arc<[ScheduleFigures]> {
         Arc::clone(&self.schedule_figures.lock())
     }
 
-    pub(crate) fn set_schedule_figures(&self, figures: Arc<[ScheduleFigures]>) {
+    pub fn set_schedule_figures(&self, figures: Arc<[ScheduleFigures]>) {
         *self.schedule_figures.lock() = figures;
     }
 
@@ -422,7 +422,7 @@ impl JobTable {
 
     /// Reserves capacity for the jobs about to be submitted, which `jobs` counts per namespace. Fails if that exceeds a
     /// quota or a limit.
-    pub(crate) fn reserve_capacity(
+    pub fn reserve_capacity(
         self: &Arc<Self>,
         admission: &Admission,
         opener: Opener,
@@ -432,7 +432,7 @@ impl JobTable {
         Ok(ArrivingJobs { table: Arc::clone(self), jobs })
     }
 
-    pub(crate) fn keep_admitted(&self, job: JobId, admitted: Box<AdmittedJob>) {
+    pub fn keep_admitted(&self, job: JobId, admitted: Box<AdmittedJob>) {
         let mut inner = self.inner.lock();
         if self.keeps_entries {
             inner.specs.insert(job, Arc::clone(&admitted.spec));
@@ -441,17 +441,17 @@ impl JobTable {
     }
 
     /// Returns the spec of a job, if it is in memory.
-    pub(crate) fn spec(&self, job: JobId) -> Option<Arc<JobSpec>> {
+    pub fn spec(&self, job: JobId) -> Option<Arc<JobSpec>> {
         let inner = self.inner.lock();
         inner.entries.get(&job).map(|entry| &entry.admitted.spec).or(inner.specs.get(&job)).cloned()
     }
 
-    pub(crate) fn take_admitted(&self, job: JobId) -> Option<Box<AdmittedJob>> {
+    pub fn take_admitted(&self, job: JobId) -> Option<Box<AdmittedJob>> {
         self.inner.lock().admitted.remove(&job)
     }
 
     /// Drops the admitted specs of the jobs that are still queued, if the store has them.
-    pub(crate) fn drop_admitted(&self) {
+    pub fn drop_admitted(&self) {
         if !self.keeps_entries {
             self.inner.lock().admitted.clear();
         }
@@ -459,7 +459,7 @@ impl JobTable {
 
     /// Activates and returns the next queued job. With an in-memory store, a job appears in the index before its spec
     /// is added to this table, and stays queued until then.
-    pub(crate) fn activate_next(&self, active_max: usize) -> Option<JobId> {
+    pub fn activate_next(&self, active_max: usize) -> Option<JobId> {
         let mut inner = self.inner.lock();
         let job = inner.index.activate_next(active_max)?;
         if self.keeps_entries && !inner.admitted.contains_key(&job) {
@@ -474,13 +474,13 @@ impl JobTable {
     }
 
     /// Returns whether a job was forgotten, or has ended and its end is published.
-    pub(crate) fn is_over(&self, job: JobId) -> bool {
+    pub fn is_over(&self, job: JobId) -> bool {
         let inner = self.inner.lock();
         inner.index.state(job).is_none_or(JobState::is_final)
             && inner.entries.get(&job).is_none_or(|entry| entry.view.borrow().state.is_final())
     }
 
-    pub(crate) fn insert(&self, entry: Arc<JobEntry>) {
+    pub fn insert(&self, entry: Arc<JobEntry>) {
         self.attempts.reopen(entry.id);
         let mut inner = self.inner.lock();
         let job = entry.id;
@@ -489,7 +489,7 @@ impl JobTable {
     }
 
     /// Deactivates a job that has ended or is returning to the queue.
-    pub(crate) fn stop_serving(&self, job: JobId, ended: bool) {
+    pub fn stop_serving(&self, job: JobId, ended: bool) {
         if let Some(entry) = self.get(job) {
             let done = entry.recorded().progress.ranges.clone();
             self.attempts.close(job, done, unix_ms());
@@ -506,13 +506,13 @@ impl JobTable {
     }
 
     /// Returns the entries of the active jobs that have not ended.
-    pub(crate) fn active(&self) -> Vec<Arc<JobEntry>> {
+    pub fn active(&self) -> Vec<Arc<JobEntry>> {
         self.inner.lock().entries.values().filter(|entry| !entry.view.borrow().state.is_final()).cloned().collect()
     }
 
     /// Counts jobs by namespace and state. The index lists running jobs as queued, because `Running` is not a stored
     /// state.
-    pub(crate) fn counts(&self) -> Vec<(Namespace, JobCounts)> {
+    pub fn counts(&self) -> Vec<(Namespace, JobCounts)> {
         let inner = self.inner.lock();
         let mut running: BTreeMap<Namespace, u64> = BTreeMap::new();
         for (job, entry) in &inner.entries {
@@ -533,7 +533,7 @@ impl JobTable {
 
     /// Counts the shards of active jobs, and the jobs that wait for disk space. Concurrent attempts of a shard count
     /// once.
-    pub(crate) fn running(&self) -> RunningCounts {
+    pub fn running(&self) -> RunningCounts {
         let mut running = RunningCounts::default();
         for entry in self.inner.lock().entries.values() {
             let view = entry.view.borrow();
@@ -547,7 +547,7 @@ impl JobTable {
         running
     }
 
-    pub(crate) fn notifier(&self, job: JobId) -> Arc<Notify> {
+    pub fn notifier(&self, job: JobId) -> Arc<Notify> {
         Arc::clone(self.inner.lock().notifiers.entry(job).or_default())
     }
 }

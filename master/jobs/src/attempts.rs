@@ -38,7 +38,7 @@ const NOTE_BYTES_MAX: usize = 240;
 /// The output of an attempt that has ended may still arrive and count: the first completion wins, whatever became of
 /// the attempt. It is then counted by [`AttemptTable::recording`], and its entry stays in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AttemptPhase {
+pub enum AttemptPhase {
     /// The lease was sent, and the worker has not accepted it yet.
     Offered { since: Instant },
     /// The worker has accepted the lease, and is running or has queued the shard.
@@ -63,7 +63,7 @@ impl AttemptPhase {
     }
 }
 
-pub(crate) struct NewAttempt {
+pub struct NewAttempt {
     pub lease: Lease,
     /// The worker's connection, and its node.
     pub worker: WorkerId,
@@ -81,7 +81,7 @@ pub(crate) struct NewAttempt {
 
 /// How a completion relates to the known state of its attempt; see [`AttemptTable::delivering`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Announced {
+pub enum Announced {
     /// The worker reports this completion for the first time: the attempt enters [`AttemptPhase::Delivering`].
     First,
     /// The worker has reported this completion before, and the output is already arriving.
@@ -258,7 +258,7 @@ impl AttemptsByJob {
 
 /// The attempts of the active jobs, and of the last [`JOBS_KEPT_MAX`] ended jobs.
 #[derive(Default)]
-pub(crate) struct AttemptTable {
+pub struct AttemptTable {
     inner: Mutex<AttemptsByJob>,
 }
 
@@ -267,7 +267,7 @@ impl AttemptTable {
         self.inner.lock().jobs.get_mut(&lease.job)?.live.get_mut(lease).map(change)
     }
 
-    pub(crate) fn begin(&self, new: NewAttempt) {
+    pub fn begin(&self, new: NewAttempt) {
         let NewAttempt { lease, worker, node, first_row, rows, speculative, now_ms, phase, span } = new;
         let mut inner = self.inner.lock();
         let job = inner.jobs.entry(lease.job).or_default();
@@ -296,7 +296,7 @@ impl AttemptTable {
     }
 
     /// Notes that the worker has accepted the lease. Returns the round trip time, on the first call only.
-    pub(crate) fn accepted(&self, lease: &Lease) -> Option<Duration> {
+    pub fn accepted(&self, lease: &Lease) -> Option<Duration> {
         let accept = |attempt: &mut Attempt| match attempt.phase {
             AttemptPhase::Offered { since } => attempt.advance(AttemptPhase::Running).then(|| since.elapsed()),
             _ => None,
@@ -305,21 +305,21 @@ impl AttemptTable {
     }
 
     /// Notes the progress of an attempt. Returns false if the attempt is not live.
-    pub(crate) fn progressed(&self, lease: &Lease, rows_done: u64) -> bool {
+    pub fn progressed(&self, lease: &Lease, rows_done: u64) -> bool {
         self.inner.lock().jobs.get_mut(&lease.job).is_some_and(|job| job.progressed(lease, rows_done))
     }
 
     /// Returns the row count of an attempt's shard, or 0 if the attempt has ended.
-    pub(crate) fn rows_of(&self, lease: &Lease) -> u64 {
+    pub fn rows_of(&self, lease: &Lease) -> u64 {
         self.change(lease, |attempt| attempt.view.rows).unwrap_or(0)
     }
 
-    pub(crate) fn first_row_of(&self, lease: &Lease) -> Option<u64> {
+    pub fn first_row_of(&self, lease: &Lease) -> Option<u64> {
         self.change(lease, |attempt| attempt.view.first_row)
     }
 
     /// Notes that the worker has announced a result with `failed` failed rows.
-    pub(crate) fn delivering(&self, lease: &Lease, busy_us: u64, failed: u64) -> Announced {
+    pub fn delivering(&self, lease: &Lease, busy_us: u64, failed: u64) -> Announced {
         let deliver = |attempt: &mut Attempt| {
             if !attempt.advance(AttemptPhase::Delivering) {
                 return Announced::Again;
@@ -334,7 +334,7 @@ impl AttemptTable {
     }
 
     /// Notes that an attempt's output is accepted and its record is proposed. Returns the span of its lease.
-    pub(crate) fn recording(&self, lease: &Lease, now_ms: u64) -> Option<TraceSpan> {
+    pub fn recording(&self, lease: &Lease, now_ms: u64) -> Option<TraceSpan> {
         let mut inner = self.inner.lock();
         inner.recording += 1;
         let job = inner.jobs.entry(lease.job).or_default();
@@ -353,7 +353,7 @@ impl AttemptTable {
     }
 
     /// Notes the store's decision on a proposed record. `outcome` is [`AttemptOutcome::Completed`] if it is durable.
-    pub(crate) fn recorded(&self, lease: &Lease, outcome: AttemptOutcome) {
+    pub fn recorded(&self, lease: &Lease, outcome: AttemptOutcome) {
         let mut inner = self.inner.lock();
         let Some(job) = inner.jobs.get_mut(&lease.job).filter(|job| job.recording > 0) else { return };
         job.recording -= 1;
@@ -369,7 +369,7 @@ impl AttemptTable {
     }
 
     /// Returns whether records are being written for `job`, or for any job if it is `None`.
-    pub(crate) fn is_recording(&self, job: Option<JobId>) -> bool {
+    pub fn is_recording(&self, job: Option<JobId>) -> bool {
         let inner = self.inner.lock();
         match job {
             Some(job) => inner.jobs.get(&job).is_some_and(|job| job.recording > 0),
@@ -379,7 +379,7 @@ impl AttemptTable {
 
     /// Ends an attempt that has no accepted result. Does nothing if the attempt has already ended, or its output is
     /// already accepted.
-    pub(crate) fn ended(&self, lease: &Lease, outcome: AttemptOutcome, now_ms: u64, note: Option<&str>) {
+    pub fn ended(&self, lease: &Lease, outcome: AttemptOutcome, now_ms: u64, note: Option<&str>) {
         if let Some(job) = self.inner.lock().jobs.get_mut(&lease.job)
             && job.live.get(lease).is_some_and(|attempt| !attempt.is_recording())
         {
@@ -387,7 +387,7 @@ impl AttemptTable {
         }
     }
 
-    pub(crate) fn held_by(&self, worker: WorkerId) -> Vec<Lease> {
+    pub fn held_by(&self, worker: WorkerId) -> Vec<Lease> {
         let inner = self.inner.lock();
         let live = inner.jobs.values().flat_map(|job| job.live.iter());
         live.filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording())
@@ -396,7 +396,7 @@ impl AttemptTable {
     }
 
     /// Returns whether a worker has accepted a lease whose result the master does not have yet.
-    pub(crate) fn is_busy(&self, worker: WorkerId) -> bool {
+    pub fn is_busy(&self, worker: WorkerId) -> bool {
         let inner = self.inner.lock();
         let mut live = inner.jobs.values().flat_map(|job| job.live.values());
         live.any(|attempt| {
@@ -405,7 +405,7 @@ impl AttemptTable {
     }
 
     /// Ends the attempts of a lost connection.
-    pub(crate) fn lost(&self, worker: WorkerId, now_ms: u64) {
+    pub fn lost(&self, worker: WorkerId, now_ms: u64) {
         for job in self.inner.lock().jobs.values_mut() {
             let on_worker = job.live.iter().filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording());
             let leases: Vec<Lease> = on_worker.map(|(lease, _)| *lease).collect();
@@ -416,7 +416,7 @@ impl AttemptTable {
     }
 
     /// Ends all attempts, after the dispatcher that granted them has stopped.
-    pub(crate) fn lost_all(&self, now_ms: u64) {
+    pub fn lost_all(&self, now_ms: u64) {
         let mut inner = self.inner.lock();
         inner.recording = 0;
         for job in inner.jobs.values_mut() {
@@ -427,18 +427,18 @@ impl AttemptTable {
 
     /// Ends the attempts of an ended job, except those whose result is being recorded, and returns their number. The
     /// cost does not depend on other jobs.
-    pub(crate) fn stop_job(&self, job: JobId, now_ms: u64) -> usize {
+    pub fn stop_job(&self, job: JobId, now_ms: u64) -> usize {
         self.inner.lock().jobs.get_mut(&job).map_or(0, |job| job.end_all(AttemptOutcome::Stopped, now_ms))
     }
 
     /// Returns how many rows a job's running, not yet recorded attempts have processed.
-    pub(crate) fn rows_running(&self, job: JobId) -> u64 {
+    pub fn rows_running(&self, job: JobId) -> u64 {
         let inner = self.inner.lock();
         inner.jobs.get(&job).map_or(0, |job| job.rows_running)
     }
 
     /// Ends the attempts of a job that is no longer active. `done` lists the job's completed row ranges.
-    pub(crate) fn close(&self, job: JobId, done: Vec<(u64, u64)>, now_ms: u64) {
+    pub fn close(&self, job: JobId, done: Vec<(u64, u64)>, now_ms: u64) {
         let mut inner = self.inner.lock();
         let attempts = inner.jobs.entry(job).or_default();
         attempts.end_all(AttemptOutcome::Stopped, now_ms);
@@ -452,7 +452,7 @@ impl AttemptTable {
 
     /// Closes the entry of a job that ended without becoming active. Such a job has statistics only if it waited for
     /// its totals.
-    pub(crate) fn close_unserved(&self, job: JobId, now_ms: u64) {
+    pub fn close_unserved(&self, job: JobId, now_ms: u64) {
         let mut inner = self.inner.lock();
         if let Some(attempts) = inner.jobs.get_mut(&job) {
             attempts.figures.stop(now_ms);
@@ -461,7 +461,7 @@ impl AttemptTable {
     }
 
     /// Ends the attempts of the stage `id`, and moves them to the history of the stage's job.
-    pub(crate) fn close_stage(&self, id: JobId, now_ms: u64) {
+    pub fn close_stage(&self, id: JobId, now_ms: u64) {
         let mut inner = self.inner.lock();
         let Some(mut stage) = inner.jobs.remove(&id) else { return };
         stage.end_all(AttemptOutcome::Stopped, now_ms);
@@ -482,7 +482,7 @@ impl AttemptTable {
     }
 
     /// Initialises the stage statistics of a scheduled job, and of the job `totals_for` whose totals it computes.
-    pub(crate) fn plan_stages(&self, job: JobId, totals_for: Option<JobId>, plan: impl FnOnce(&mut JobFigures)) {
+    pub fn plan_stages(&self, job: JobId, totals_for: Option<JobId>, plan: impl FnOnce(&mut JobFigures)) {
         let mut inner = self.inner.lock();
         plan(&mut inner.jobs.entry(job).or_default().figures);
         if let Some(owner) = totals_for {
@@ -493,7 +493,7 @@ impl AttemptTable {
     }
 
     /// Reads or changes a job's stage statistics, if the table still has them.
-    pub(crate) fn figures<T>(&self, job: JobId, access: impl FnOnce(&mut JobFigures) -> T) -> Option<T> {
+    pub fn figures<T>(&self, job: JobId, access: impl FnOnce(&mut JobFigures) -> T) -> Option<T> {
         self.inner.lock().jobs.get_mut(&job).map(|job| access(&mut job.figures))
     }
 
@@ -501,7 +501,7 @@ impl AttemptTable {
         self.inner.lock().ended.retain(|ended| *ended != job);
     }
 
-    pub(crate) fn forget(&self, job: JobId) {
+    pub fn forget(&self, job: JobId) {
         let mut inner = self.inner.lock();
         if let Some(attempts) = inner.jobs.remove(&job) {
             inner.recording -= attempts.recording;
@@ -509,7 +509,7 @@ impl AttemptTable {
         }
     }
 
-    pub(crate) fn for_job(&self, job: JobId, now_ms: u64) -> AttemptList {
+    pub fn for_job(&self, job: JobId, now_ms: u64) -> AttemptList {
         let inner = self.inner.lock();
         let (stage_total, mut stage_attempts) = inner.for_stages(job);
         let Some(job) = inner.jobs.get(&job) else { return AttemptList::default() };
@@ -521,7 +521,7 @@ impl AttemptTable {
     }
 
     /// Returns at most `max` recent attempts on a node, latest start first.
-    pub(crate) fn on_node(&self, node: &NodeId, max: usize) -> Vec<NodeAttempt> {
+    pub fn on_node(&self, node: &NodeId, max: usize) -> Vec<NodeAttempt> {
         let mut found: Vec<NodeAttempt> = Vec::new();
         for (job, attempts) in &self.inner.lock().jobs {
             let on_node = attempts.views().chain(&attempts.stage_history).filter(|view| view.node == *node);
@@ -534,7 +534,7 @@ impl AttemptTable {
 
     /// Counts a job's shards in the cells of `map`. The completed row ranges come from `done` for an active job, and
     /// from the history for an ended job. Returns false if neither is available.
-    pub(crate) fn fill(&self, job: JobId, map: &mut ShardMap, done: Option<&[(u64, u64)]>) -> bool {
+    pub fn fill(&self, job: JobId, map: &mut ShardMap, done: Option<&[(u64, u64)]>) -> bool {
         let inner = self.inner.lock();
         let job = inner.jobs.get(&job);
         let Some(done) = done.or_else(|| job.map(|job| job.history.done.as_slice())) else { return false };

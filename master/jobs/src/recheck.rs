@@ -5,7 +5,7 @@
 //! recomputed in full and its result document is compared.
 
 use crate::errors::{store_error, unknown_job};
-use crate::jobs::opening::JobOpener;
+use crate::opening::JobOpener;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_api::service::{Code, JobState, ServiceError};
@@ -38,7 +38,7 @@ struct MadeShard {
     by: Option<NodeId>,
 }
 
-pub(crate) struct Recheck {
+pub struct Recheck {
     /// The verification statement, with the fields that are known before verification starts.
     statement: Statement,
     rows_total: u64,
@@ -65,7 +65,7 @@ fn program_digest(spec: JobSpec) -> Result<String, ServiceError> {
 
 impl Recheck {
     /// Reads the records and the whole result of the job to verify. Blocks.
-    pub(crate) fn open(opener: &JobOpener, asked: RecheckRecord) -> Result<Self, ServiceError> {
+    pub fn open(opener: &JobOpener, asked: RecheckRecord) -> Result<Self, ServiceError> {
         let RecheckRecord { job, permille: share, key } = asked;
         let record = opener.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         if record.state != JobState::Succeeded {
@@ -118,12 +118,12 @@ impl Recheck {
     }
 
     /// Returns whether the recheck compares the digests of shards, rather than a result document.
-    pub(crate) fn compares_shards(&self) -> bool {
+    pub fn compares_shards(&self) -> bool {
         self.document.is_none()
     }
 
     /// Returns the progress to submit to the scheduler: all rows count as done except the shards left to verify.
-    pub(crate) fn schedule(&self, plan: &mut JobPlan, progress: &Progress) -> Done {
+    pub fn schedule(&self, plan: &mut JobPlan, progress: &Progress) -> Done {
         if !self.compares_shards() {
             return Done { next_shard: progress.next_shard, ..Done::default() };
         }
@@ -144,7 +144,7 @@ impl Recheck {
     }
 
     /// Compares a recorded shard of this recheck with the original.
-    pub(crate) fn compare(&self, first_row: u64, rows: u64, output: &OutputRecord, again_by: Option<&NodeId>) {
+    pub fn compare(&self, first_row: u64, rows: u64, output: &OutputRecord, again_by: Option<&NodeId>) {
         let (Some(made), OutputRecord::Inline(digest)) = (self.made.get(&first_row), output) else { return };
         if made.rows == rows {
             self.count((first_row, rows), made.digest[..] == digest[..], made.by.as_ref(), again_by);
@@ -166,7 +166,7 @@ impl Recheck {
     }
 
     /// Returns the signed statement, once all shards are done. `document` is the digest of the recomputed reductions.
-    pub(crate) fn finish(&self, document: Option<blake3::Hash>) -> Result<Bytes, ServiceError> {
+    pub fn finish(&self, document: Option<blake3::Hash>) -> Result<Bytes, ServiceError> {
         if let (Some(before), Some(document)) = (&self.document, document) {
             self.count((0, self.rows_total), document.as_bytes() == before, None, None);
         }
@@ -183,7 +183,7 @@ impl Recheck {
     }
 
     /// Returns the counts of the verified job's shards whose results matched.
-    pub(crate) fn verified(&self) -> VerifiedCounts {
+    pub fn verified(&self) -> VerifiedCounts {
         let found = self.found.lock();
         let shards = found.shards - found.differ;
         VerifiedCounts { job: self.statement.job, shards, alone: found.alone.min(shards) }

@@ -1,7 +1,7 @@
 //! The lookup files of a job. Workers read them through the master as one byte stream, concatenated in name order.
 
 use crate::errors::{no_uploads, unknown_upload};
-use crate::jobs::opening::JobOpener;
+use crate::opening::JobOpener;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::lookup::describe_table;
 use quipu_master_input::table_index::shared_file_error;
@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 #[derive(Debug, Default)]
-pub(crate) struct LookupFiles(Vec<LookupFile>);
+pub struct LookupFiles(Vec<LookupFile>);
 
 #[derive(Debug)]
 struct LookupFile {
@@ -37,7 +37,7 @@ impl LookupFile {
 impl LookupFiles {
     /// Locates the lookup files. Fails for another namespace's upload, and for a path that the job's namespace may not
     /// read.
-    pub(crate) fn find(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
+    pub fn find(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
         let namespace = &spec.queue.namespace;
         let find = |LookupTable { digest, bytes, path, .. }: &LookupTable| {
             let (path, dir) = match (path, &opener.uploads) {
@@ -55,7 +55,7 @@ impl LookupFiles {
 
     /// Like [`Self::find`], and also checks that the files have the declared sizes; workers check their digests. Blocks
     /// on the disk.
-    pub(crate) fn open(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
+    pub fn open(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
         let files = Self::find(opener, spec)?;
         for (name, file) in spec.lookups.keys().zip(&files.0) {
             if !file.open()?.metadata().is_ok_and(|found| found.len() == file.bytes) {
@@ -69,7 +69,7 @@ impl LookupFiles {
 
     /// Returns the path of a shared lookup table whose digest differs from the digest in the job's spec. Blocks on the
     /// disk.
-    pub(super) fn changed<'a>(opener: &JobOpener, spec: &'a JobSpec) -> Result<Option<&'a str>, ServiceError> {
+    pub(crate) fn changed<'a>(opener: &JobOpener, spec: &'a JobSpec) -> Result<Option<&'a str>, ServiceError> {
         for table in spec.lookups.values().map(|lookup| &lookup.table) {
             let Some(path) = &table.path else { continue };
             let dir = opener.admission.get().dir_of(&spec.queue.namespace, path)?;
@@ -83,7 +83,7 @@ impl LookupFiles {
     }
 
     /// Reads at most `len` bytes at `offset`, from a single table. Returns no bytes past the end of the last table.
-    pub(crate) fn read(&self, mut offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    pub fn read(&self, mut offset: u64, len: usize) -> io::Result<Vec<u8>> {
         for file in &self.0 {
             if offset < file.bytes {
                 let mut bytes = vec![0; (file.bytes - offset).min(len as u64) as usize];

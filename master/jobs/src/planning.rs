@@ -10,10 +10,10 @@
 //! kept too, and a retry starts from it. Each totals pass runs as a separate job, because it may need any kind of stage
 //! and may read its rows several times.
 
+use crate::admission::{Admission, AdmittedJob};
 use crate::errors::{store_error, unknown_job};
-use crate::jobs::admission::{Admission, AdmittedJob};
-use crate::jobs::opening::JobOpener;
-use crate::jobs::submission::{JobOrigin, new_job, to_json};
+use crate::opening::JobOpener;
+use crate::submission::{JobOrigin, new_job, to_json};
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::totals::{TotalsPass, omitted_rows_warning, unbound_total, unmet_warning, with_placeholders};
@@ -33,10 +33,10 @@ fn needs_planning(spec: &JobSpec, limits: &FormulaLimits) -> bool {
 }
 
 /// A new job that has passed its checks.
-pub(crate) struct CheckedJob {
+pub struct CheckedJob {
     pub spec: Arc<JobSpec>,
     /// The job's row count, if it is known.
-    pub(super) rows: Option<u64>,
+    pub(crate) rows: Option<u64>,
     /// The admitted job; `None` if planning is deferred until the job leaves the queue.
     pub admitted: Option<AdmittedJob>,
 }
@@ -63,7 +63,7 @@ fn add_warnings(spec: &mut JobSpec, warnings: Vec<String>) -> Result<(), Service
 impl JobOpener {
     /// Checks a new job, or the job of a schedule, as far as that is possible without computing anything. With
     /// `resolves_now`, its shared tables are resolved for its first run, which blocks.
-    pub(crate) fn check_new(
+    pub fn check_new(
         &self,
         admission: &Admission,
         spec: &mut JobSpec,
@@ -104,12 +104,7 @@ impl JobOpener {
     }
 
     /// Admits a stored job, after any planning that it needs. Returns `None` if it now waits for its totals. Blocks.
-    pub(crate) fn plan(
-        &self,
-        job: JobId,
-        mut spec: JobSpec,
-        epoch: Epoch,
-    ) -> Result<Option<AdmittedJob>, ServiceError> {
+    pub fn plan(&self, job: JobId, mut spec: JobSpec, epoch: Epoch) -> Result<Option<AdmittedJob>, ServiceError> {
         let admission = self.admission.get();
         let limits = &admission.limits.formula;
         if !needs_planning(&spec, limits) {
