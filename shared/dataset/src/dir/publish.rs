@@ -319,10 +319,9 @@ impl DatasetDir {
         let is_short = |index: &usize| sizes.get(files[*index].path.as_str()) != Some(&files[*index].bytes);
         // A complete copy counts, even if its response was lost.
         (0..files.len()).filter(|index| !is_short(index)).for_each(|index| copies[index] = Ok(()));
-        let has_source = |index: &usize| !matches!(copies[*index], Err(ObjectError::NotFound));
-        let short = Vec::from_iter((0..files.len()).filter(is_short).filter(has_source));
-        // A store may refuse copies and accept uploads. Stop after a failure, which a user without write access gets
-        // for every file.
+        let short = Vec::from_iter((0..files.len()).filter(is_short));
+        // A store may refuse copies, even with status 404, and accept uploads. Stop after a failure, which a user
+        // without write access gets for every file.
         let failure = OnceLock::<ObjectError>::new();
         let repeats = in_parallel(&short, UPLOADS_AT_ONCE, |index| {
             failure.get().cloned().map_or(Ok(()), Err)?;

@@ -72,10 +72,32 @@ fn from_response(status: &str, body: &str) -> ObjectError {
     ObjectError::Denied(format!("{reason}; {remedy}"))
 }
 
-/// Returns the denial of one key of a batch deletion, which S3 reports in a response with status 200.
-fn denied_deletion(cause: &str) -> Option<ObjectError> {
-    (cause.starts_with("DeleteObjects request failed for key") && cause.ends_with("(code: AccessDenied)"))
-        .then(|| ObjectError::Denied("AccessDenied; the credentials need the permission s3:DeleteObject".into()))
+/// Returns the error that S3 has reported in a response with status 200, such as for one key of a batch deletion.
+fn from_successful_response(cause: &str) -> Option<ObjectError> {
+    if let Some(body) = cause.strip_prefix("Server returned error response: ") {
+        return word_of(body, "Code").map(ObjectError::Unavailable);
+    }
+    let (_, code) =
+        cause.strip_prefix("DeleteObjects request failed for key")?.strip_suffix(')')?.rsplit_once("(code: ")?;
+    let remedy = match code {
+        "NoSuchKey" => return Some(ObjectError::NotFound),
+        "AccessDenied" => "the credentials need the permission s3:DeleteObject",
+        "InvalidRequest" | "MethodNotAllowed" | "ObjectLocked" => "check whether a retention rule protects the object",
+        _ => return None,
+    };
+    Some(ObjectError::Denied(format!("{code}; {remedy}")))
+}
+
+/// Converts the error of a deletion. Returns `None` if the object is missing, which only some stores report.
+pub(super) fn deletion_error(error: object_store::Error) -> Option<ObjectError> {
+    let is_batch = error.to_string().contains("Error performing POST ");
+    match error.into() {
+        ObjectError::NotFound if is_batch => Some(ObjectError::Denied(
+            "404 Not Found for a batch deletion; if the store has none, set AWS_DISABLE_BULK_DELETE=true".into(),
+        )),
+        ObjectError::NotFound => None,
+        other => Some(other),
+    }
 }
 
 impl ObjectError {
@@ -105,8 +127,8 @@ impl From<object_store::Error> for ObjectError {
             return Self::NoCredentials(format!("neither the environment nor this machine has any; {remedy}"));
         }
         let cause = cause.to_string();
-        if let Some(denied) = denied_deletion(&cause) {
-            return denied;
+        if let Some(reported) = from_successful_response(&cause) {
+            return reported;
         }
         let answered = response(&cause).map(|(status, body)| (status, from_response(status, body)));
         match (&error, answered) {

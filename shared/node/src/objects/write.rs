@@ -1,5 +1,6 @@
 //! Writes objects, with single requests, multipart uploads and conditional writes.
 
+use super::reason::deletion_error;
 use super::{Client, ObjectError, ObjectStores, ObjectUrl, PendingResponse, wait};
 use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, stream};
@@ -144,10 +145,9 @@ impl ObjectStores {
 
     /// Deletes an object. A missing object is not an error, because only some stores report it.
     pub fn delete(&self, url: &str) -> Result<(), ObjectError> {
-        match self.ask(url, |store, key| async move { Ok(store.delete(&key).await?) }) {
-            Err(ObjectError::NotFound) => Ok(()),
-            deleted => deleted,
-        }
+        self.ask(url, |store, key| async move {
+            store.delete(&key).await.err().and_then(deletion_error).map_or(Ok(()), Err)
+        })
     }
 
     /// Deletes objects of one bucket, with batch requests if the store supports them. Returns the index in `urls` and
@@ -160,10 +160,9 @@ impl ObjectStores {
             let (mut gone, mut failure) = (HashSet::new(), None);
             let mut results = store.delete_stream(stream::iter(valid).map(Ok).boxed());
             while let Some(result) = results.next().await {
-                match result.map_err(ObjectError::from) {
+                match result {
                     Ok(key) => drop(gone.insert(key)),
-                    Err(ObjectError::NotFound) => {}
-                    Err(error) => failure = failure.or(Some(error)),
+                    Err(error) => failure = failure.or(deletion_error(error)),
                 }
             }
             Ok((gone, failure))
@@ -237,11 +236,13 @@ impl StagedObject {
     pub fn finish(mut self) -> Result<(), ObjectError> {
         let (parts, whole) = (self.parts.take(), std::mem::take(&mut self.whole));
         self.stores.ask(&self.url, |store, key| async move {
-            match parts {
-                Some(mut parts) => parts.complete().await?,
-                None => store.put(&key, whole.into()).await?,
-            };
-            Ok(())
+            let Some(mut parts) = parts else { return Ok(store.put(&key, whole.into()).await.map(drop)?) };
+            let completed = parts.complete().await;
+            if completed.is_err() {
+                // The abort has no effect if only the response was lost.
+                let _ = parts.abort().await;
+            }
+            Ok(completed.map(drop)?)
         })
     }
 }

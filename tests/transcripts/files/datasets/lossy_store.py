@@ -9,6 +9,9 @@ mismatch      a write with If-Match gets 412
 revoked       as response, and all later requests with the key `dummy` get 403
 denied        a copy or an upload to the final key of a CSV file gets 403
 no-copy       a copy gets 403
+copy-404      a copy gets 404
+delete-404    a batch deletion gets 404
+locked        the deletion of a CSV file gets InvalidRequest, with status 200
 no-delete     a deletion is denied for each object, with status 200
 protected     as no-delete, outside _quipu/
 empty         a copy is taken for the upload of an empty object
@@ -17,6 +20,8 @@ together      uploads of staged files wait until COUNT of them have arrived; the
 one-denied    as together, but one of those uploads gets 403
 slow-commit   the command in $MEANWHILE runs before a write of the manifest arrives
 slow-copy     that command runs after a copy has read its source
+
+The completion of a multipart upload always gets 400.
 
 The file $KEYS lists the objects, and $REQUESTS has a line for each request.
 """
@@ -124,7 +129,7 @@ class Store(BaseHTTPRequestHandler):
 
     def copy(self) -> None:
         source = objects.get(unquote(self.headers["x-amz-copy-source"]).removeprefix("lake/"))
-        if source is None:
+        if source is None or strikes("copy-404"):
             return self.answer(404)
         if strikes("no-copy"):
             return self.answer(403)
@@ -161,16 +166,27 @@ class Store(BaseHTTPRequestHandler):
         self.do_GET()
 
     def do_POST(self) -> None:
-        """Deletes a batch of objects."""
+        if urlsplit(self.path).query.startswith("delete"):
+            self.delete_batch()
+        elif self.body():
+            self.answer(400)
+        else:
+            self.answer(200, b"<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>")
+
+    def delete_batch(self) -> None:
         keys = [part.split("</Key>")[0] for part in self.body().decode().split("<Key>")[1:]]
+        if strikes("delete-404"):
+            return self.answer(404)
         entry = "<Deleted><Key>{}</Key></Deleted>"
         if strikes("no-delete") or ("_quipu/" not in keys[0] and strikes("protected")):
             entry = "<Error><Key>{}</Key><Code>AccessDenied</Code><Message>Access Denied</Message></Error>"
+        elif keys[0].endswith(".csv") and strikes("locked"):
+            entry = "<Error><Key>{}</Key><Code>InvalidRequest</Code><Message>Protected</Message></Error>"
         else:
             for key in keys:
                 objects.pop(key, None)
         deleted = "".join(map(entry.format, keys))
-        self.answer(200, f"<DeleteResult>{deleted}</DeleteResult>".encode())
+        return self.answer(200, f"<DeleteResult>{deleted}</DeleteResult>".encode())
 
 
 if __name__ == "__main__":
