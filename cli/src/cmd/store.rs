@@ -13,9 +13,7 @@ use quipu_master_store::reads::Reads;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::verify::{Compacted, StoreReport, compact, stats, verify};
 use quipu_master_store::{Layout, Opened, StoreError};
-use quipu_net::spec_json::SpecJson;
 use quipu_node::config::Overrides;
-use quipu_spec::job::JobSpec;
 use serde::Serialize;
 use std::fs::File;
 use std::io::{self, Write};
@@ -246,16 +244,8 @@ impl Imported {
             .map(|(id, token)| (id, token.name))
             .chain(worker_tokens.map(|(id, _)| (id, "join token".into())));
         let valid_tokens = named.map(|(id, name)| RestoredToken { id: id.0, name }).collect();
-        let (mut unfinished, mut unfinished_writes) = (Vec::new(), Vec::new());
-        store.jobs(&mut |job, record| {
-            unfinished.extend((!record.state.is_final()).then_some(job));
-            true
-        })?;
-        for job in unfinished {
-            let spec = store.spec(job)?.and_then(|json| JobSpec::from_json(&json).ok());
-            let sink = spec.filter(JobSpec::worker_commits).and_then(|spec| spec.sink);
-            unfinished_writes.extend(sink.map(|sink| RestoredWrite { id: job.0, dataset: sink.folder }));
-        }
+        let writes = store.unfinished_writes()?.into_iter();
+        let unfinished_writes = writes.map(|write| RestoredWrite { id: write.job.0, dataset: write.dataset }).collect();
         Ok(Self { transferred, last_write_ms: store.head().last_ms, valid_tokens, unfinished_writes })
     }
 }

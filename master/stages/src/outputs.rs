@@ -59,8 +59,8 @@ pub enum AbortOutcome {
     /// The abort's shard completed. Its output lists the job's files if they were already committed, and is otherwise
     /// empty.
     Answered(Bytes),
-    /// The abort failed, and a retry may succeed.
-    Failed,
+    /// The abort failed, and a retry may succeed. The string gives the reason.
+    Failed(String),
     /// The abort cannot succeed. The string gives the reason.
     Refused(String),
 }
@@ -78,6 +78,7 @@ struct PendingAbort {
     /// How long the end of the job is deferred; `None` once the job has ended.
     hold: Option<EndHold>,
     failures: u32,
+    last_failure: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -114,7 +115,9 @@ impl DirectOutputs {
     /// Restores the state that an earlier leader has recorded. If the job was being aborted and has not ended, returns
     /// its error. The abort then restarts with the next [`Self::tick`].
     pub fn recover(&mut self, job: JobId, state: OutputState, has_ended: bool) -> Option<ErrorRecord> {
-        let aborting = |hold| OutputPhase::Aborting(PendingAbort { step: AbortStep::Due(0), hold, failures: 0 });
+        let aborting = |hold| {
+            OutputPhase::Aborting(PendingAbort { step: AbortStep::Due(0), hold, failures: 0, last_failure: None })
+        };
         let (phase, error) = match state {
             _ if has_ended => (aborting(None), None),
             OutputState::Staged => (OutputPhase::Staged, None),
@@ -167,7 +170,7 @@ impl DirectOutputs {
             Some(OutputPhase::CommitLeased) => EndHold::UntilAnswered,
             Some(_) => EndHold::Until(ends_at),
         };
-        let abort = PendingAbort { step: AbortStep::Recording, hold: Some(hold), failures: 0 };
+        let abort = PendingAbort { step: AbortStep::Recording, hold: Some(hold), failures: 0, last_failure: None };
         let state = OutputState::Aborting { error, may_be_committed: hold == EndHold::UntilAnswered };
         self.enter(job, OutputPhase::Aborting(abort), state);
         true
@@ -199,7 +202,8 @@ impl DirectOutputs {
     pub fn abort_ended(&mut self, job: JobId, outcome: AbortOutcome, now: Millis) {
         let Some(OutputPhase::Aborting(abort)) = self.jobs.get_mut(&job) else { return };
         let end = match outcome {
-            AbortOutcome::Failed => {
+            AbortOutcome::Failed(reason) => {
+                abort.last_failure = Some(reason);
                 abort.step = AbortStep::Due(now + ABORT_BACKOFF.delay(abort.failures).as_millis() as Millis);
                 abort.failures = abort.failures.saturating_add(1);
                 return;
@@ -221,9 +225,16 @@ impl DirectOutputs {
         Some(match abort.hold? {
             EndHold::Until(_) => "the job is ending, and a worker removes its files",
             EndHold::UntilAnswered => {
-                "the job was stopped during its commit; it ends once a worker has checked whether the commit took effect"
+                "the job was stopped, and may have committed; it ends once a worker has checked whether the commit took \
+                 effect, and has published or removed its files"
             }
         })
+    }
+
+    /// Returns why the previous abort stage of a job has failed.
+    pub fn last_failure(&self, job: JobId) -> Option<&str> {
+        let OutputPhase::Aborting(abort) = self.jobs.get(&job)? else { return None };
+        abort.last_failure.as_deref()
     }
 
     fn enter(&mut self, job: JobId, phase: OutputPhase, state: OutputState) {
@@ -336,6 +347,16 @@ mod tests {
         assert_eq!(cancel(&mut outputs, ABORT_WAIT_MS), [OutputEffect::StartAbort(JOB)]);
         outputs.tick(ABORT_WAIT_MS);
         assert_eq!(effects(&mut outputs), [OutputEffect::End(JOB, HeldEnd::Unchanged)]);
+    }
+
+    #[test]
+    fn failed_abort_keeps_its_reason_until_the_retry() {
+        let mut outputs = DirectOutputs::default();
+        outputs.resume(JOB);
+        cancel(&mut outputs, 0);
+        outputs.abort_ended(JOB, AbortOutcome::Failed("quota exceeded".into()), 0);
+        assert_eq!(effects(&mut outputs), []);
+        assert_eq!(outputs.last_failure(JOB), Some("quota exceeded"));
     }
 
     #[test]

@@ -389,8 +389,11 @@ impl SimCluster {
             Effect::EndJob { job, .. } if job == abort => {
                 // An abort may also fail after it has taken effect.
                 let has_failed = self.rng.random_bool(0.2);
-                let outcome =
-                    if has_failed { AbortOutcome::Failed } else { AbortOutcome::Answered(abort_output.clone()) };
+                let outcome = if has_failed {
+                    AbortOutcome::Failed(String::new())
+                } else {
+                    AbortOutcome::Answered(abort_output.clone())
+                };
                 outputs.abort_ended(JOB, outcome, self.now);
             }
             Effect::EndJob { .. } if *is_ending => {}

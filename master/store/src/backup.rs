@@ -11,11 +11,10 @@ use super::files::{Hashing, sync_dir};
 use super::frames::{read_frame, write_frame};
 use super::kv::{LogKv, View, Writes};
 use super::reads::Reads;
-use super::record::{FORMAT_VERSION, META_KEY, Meta, Table, decode, encode};
+use super::record::{FORMAT_VERSION, META_KEY, Meta, Table, decode};
 use super::sequencer::unix_ms;
 use super::{Layout, Opened, Store, StoreError};
 use crate::upload_names::is_upload_name;
-use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -326,9 +325,9 @@ fn import_into(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError
     if meta.last_applied != manifest.last_applied {
         return Err(bad(format!("its last command is {}, and should be {}", meta.last_applied, manifest.last_applied)));
     }
-    let meta = meta.restored(unix_ms());
-    let head = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(Bytes::from(encode(&meta))))]);
-    opened.kv().commit(head)?;
+    opened.set_head(meta);
+    let writes = opened.after_rollback(unix_ms())?;
+    opened.kv().commit(writes)?;
     if let Some(mark) = &mut opened.mark {
         mark.set(meta.last_applied)?;
     }

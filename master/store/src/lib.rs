@@ -33,6 +33,7 @@ mod migrate;
 pub mod progress;
 pub mod reads;
 pub mod record;
+pub mod rollback;
 pub mod sequencer;
 mod shard_key;
 pub mod shared;

@@ -3,16 +3,14 @@
 use super::blobs::{self, OutputBlob};
 use super::files::HighWater;
 use super::keys::{KeyOwner, ScopedKey};
-use super::kv::Writes;
 use super::progress::Progress;
 use super::reads::Reads;
 use super::record::{
-    FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, KeyRecord, META_KEY, ResultHead, ScheduleRecord,
-    ShardRecord, Table, TokenRecord, decode, encode, last_number,
+    FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, KeyRecord, ResultHead, ScheduleRecord, ShardRecord,
+    Table, TokenRecord, decode, last_number,
 };
 use super::shard_key::ShardKey;
 use super::{Layout, Opened, StoreError};
-use bytes::Bytes;
 use quipu_api::service::JobState;
 use quipu_net::spec_json::SpecJson;
 use quipu_spec::ids::{JobId, ScheduleId};
@@ -117,9 +115,8 @@ pub fn verify(data_dir: &Path, accept_loss: bool) -> Result<StoreReport, StoreEr
 /// Accepts the loss of acknowledged commands: gives the store a new id, and resets its high-water mark to the last
 /// existing command. The id changes first, so that the loss is still detected after a crash between the two steps.
 fn accept(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreError> {
-    opened.meta = opened.meta.restored(crate::sequencer::unix_ms());
-    let head = Bytes::from(encode(&opened.meta));
-    opened.kv().commit(Writes::from([((Table::Meta, META_KEY.to_vec()), Some(head))]))?;
+    let writes = opened.after_rollback(crate::sequencer::unix_ms())?;
+    opened.kv().commit(writes)?;
     let path = Layout::new(data_dir).mark();
     HighWater::reset(&path)?;
     let (mut mark, _) = HighWater::open(path)?;

@@ -169,7 +169,7 @@ fn job_cancelled_during_its_commit_cannot_commit_later() {
     wait_for("the commit's lease", START_TIMEOUT, || site.cluster.nodes().into_iter().find(|node| node["leased"] == 1));
     site.cluster.workers[0].signal(Signal::SIGSTOP);
     let mut cancel = site.spawn("job cancel 2");
-    site.wait_until_explained("stopped during its commit");
+    site.wait_until_explained("may have committed");
     drop(lock);
     site.add_worker();
     site.cluster.run(&["job", "wait", "2"]);

@@ -16,6 +16,8 @@ use std::time::Duration;
 const COMMIT_JOBS_MAX: usize = 5_000;
 /// How long a request waits for the ends of cancelled jobs to be recorded.
 const ENDED_WITHIN: Duration = Duration::from_secs(30);
+/// How often that request checks whether a job's end needs a worker.
+const END_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of jobs read from the index while holding its lock.
 const INDEX_CHUNK: usize = 4_096;
 
@@ -172,6 +174,8 @@ impl MasterService {
     }
 
     /// Cancels jobs, and waits until their ends are recorded and published. Returns the number cancelled.
+    ///
+    /// If a job's end needs a worker and there is none, waits only until the cancellation is recorded.
     pub(super) async fn end_jobs(&self, jobs: &[JobId]) -> Result<u64, ServiceError> {
         let mut restarts = self.dispatcher.clone();
         restarts.mark_unchanged();
@@ -186,7 +190,7 @@ impl MasterService {
         self.dispatcher()?.cancel(open.clone())?;
         let ended = async {
             for job in &open {
-                self.until_over(*job).await;
+                self.until_stopped(*job).await;
             }
         };
         tokio::select! {
@@ -200,13 +204,16 @@ impl MasterService {
                 return Err(self.store().failure().map_or_else(|| ServiceError::new(Code::StoreBusy, message), store_error));
             }
         }
-        let is_cancelled = |job: &&JobId| self.jobs.index(|index| index.state(**job)) == Some(JobState::Cancelled);
+        let is_cancelled = |job: &&JobId| {
+            self.jobs.index(|index| index.state(**job) == Some(JobState::Cancelled) || index.awaits_commit_check(**job))
+        };
         Ok(open.iter().filter(is_cancelled).count() as u64)
     }
 
-    async fn until_over(&self, job: JobId) {
+    async fn until_stopped(&self, job: JobId) {
+        let lacks_worker = || self.jobs.index(|index| index.awaits_commit_check(job)) && !self.nodes.has_worker();
         // Check before creating a notifier as well as after: in a large batch, most jobs have already ended.
-        while !self.jobs.is_over(job) {
+        while !self.jobs.is_over(job) && !lacks_worker() {
             let notifier = self.jobs.notifier(job);
             let notified = notifier.notified();
             tokio::pin!(notified);
@@ -214,7 +221,7 @@ impl MasterService {
             if self.jobs.is_over(job) {
                 return;
             }
-            notified.await;
+            let _ = tokio::time::timeout(END_CHECK_INTERVAL, notified).await;
         }
     }
 

@@ -34,7 +34,7 @@ use quipu_master_store::command::CommandOutcome;
 use quipu_master_store::disk::GENERATION_KEY;
 use quipu_master_store::files::HighWater;
 use quipu_master_store::kv::{Kv, LogKv, Writes};
-use quipu_master_store::record::{META_KEY, Meta, Table, decode, encode};
+use quipu_master_store::record::{META_KEY, Table, decode, encode};
 use quipu_master_store::sequencer::{Observer, unix_ms};
 use quipu_master_store::{Layout, Opened, Store, StoreError};
 use quipu_spec::ids::JobId;
@@ -253,7 +253,7 @@ pub(crate) fn is_quorum(voters: &[BTreeSet<MemberId>], masters: &BTreeSet<Member
 ///
 /// The store gets a new id, because epochs and terms that only the others knew may be used again.
 pub fn recover(data_dir: &Path) -> Result<u64, StoreError> {
-    leave_log(&mut Opened::existing(data_dir)?.checked(data_dir)?, data_dir, |head| head.restored(unix_ms()))
+    leave_log(&mut Opened::existing(data_dir)?.checked(data_dir)?, data_dir, |opened| opened.after_rollback(unix_ms()))
 }
 
 /// Turns the store of a log's last member into a standalone one. Fails with [`StoreError::Shared`] if the log has other
@@ -265,19 +265,25 @@ pub fn go_on_alone(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreErro
     if Machine::open(kv, opened.head(), Arc::new(|_| {}))?.last_members()? != BTreeSet::from([me]) {
         return Err(shared());
     }
-    leave_log(opened, data_dir, |head| head).map(drop)
+    leave_log(opened, data_dir, |_| Ok(Writes::new())).map(drop)
 }
 
-/// Applies the rest of the log and removes it. Returns the number of entries applied.
-fn leave_log(opened: &mut Opened, data_dir: &Path, new_head: fn(Meta) -> Meta) -> Result<u64, StoreError> {
+/// Applies the rest of the log and removes it, in one commit with the writes from `prepare`. Returns the number of entries
+/// applied.
+fn leave_log(
+    opened: &mut Opened,
+    data_dir: &Path,
+    prepare: fn(&mut Opened) -> Result<Writes, StoreError>,
+) -> Result<u64, StoreError> {
     let kv: Arc<dyn LogKv> = opened.disk().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
     let count = Machine::open(Arc::clone(&kv), opened.head(), Arc::new(|_| {}))?.apply_rest()?;
     let head = kv.get(Table::Meta, META_KEY)?.map_or(Ok(opened.head()), |bytes| decode(Table::Meta, &bytes))?;
-    opened.set_head(new_head(head));
+    opened.set_head(head);
+    let mut writes = prepare(opened)?;
     // Reset the high-water mark of durable writes first, so that deleting the log does not look like data loss.
     let promises = Layout::new(data_dir).promises();
     HighWater::reset(&promises)?;
-    let mut writes = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&opened.head()).into()))]);
+    writes.insert((Table::Meta, META_KEY.to_vec()), Some(encode(&opened.head()).into()));
     for table in [Table::Log, Table::Member] {
         kv.scan(table, &[], &[0xff; 9], &mut |key, _| {
             // Keep the generation key, which identifies the keyspaces that hold the state installed from a snapshot.

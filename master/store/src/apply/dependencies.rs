@@ -3,7 +3,7 @@
 use super::{Applier, schedules};
 use crate::StoreError;
 use crate::command::CommandOutcome;
-use crate::record::{ErrorRecord, JobRecord, Table, job_key, last_number, pair_key};
+use crate::record::{ErrorRecord, JobRecord, OutputState, Table, job_key, last_number, pair_key};
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_spec::ids::JobId;
 use quipu_spec::job::DependencyEnd;
@@ -33,7 +33,11 @@ pub(super) fn settle(applier: &mut Applier<'_>, ended: JobId, succeeded: bool) -
             record.fixed.after.iter().any(|other| other.job == ended && other.on == DependencyEnd::Success);
         if wants_success && !succeeded {
             record.state = JobState::Failed;
-            record.error = Some(dependency_failed(ended));
+            let mut error = dependency_failed(ended);
+            if record.output == Some(OutputState::Committing) {
+                error.message += "; the rows may be committed, if the job ran before the job log was restored";
+            }
+            record.error = Some(error);
             record.ended_at_ms = Some(applier.now_ms());
             schedules::record_end(applier, waiter, &record)?;
             applier.to_settle.push(waiter);

@@ -203,8 +203,8 @@ pub struct Index {
     /// The number of jobs of all namespaces that are being submitted, and are not in the index yet.
     arriving: usize,
     uploads: BTreeMap<JobId, Arc<str>>,
-    /// Jobs whose record has an [`OutputState`].
-    with_output: BTreeSet<JobId>,
+    /// Jobs whose record has an [`OutputState`], and whether each [awaits a check](Self::awaits_commit_check).
+    with_output: BTreeMap<JobId, bool>,
     /// Maps a waiting job to the job that computes its totals.
     awaited_totals: BTreeMap<JobId, JobId>,
     /// The unfinished jobs that schedules have submitted.
@@ -234,7 +234,9 @@ impl Index {
     pub fn apply(&mut self, job: JobId, record: Option<&JobRecord>) {
         let output = record.and_then(|record| record.output.as_ref());
         match output {
-            Some(_) => self.with_output.insert(job),
+            Some(state) => {
+                self.with_output.insert(job, matches!(state, OutputState::Aborting { may_be_committed: true, .. }))
+            }
             None => self.with_output.remove(&job),
         };
         match record.and_then(JobRecord::awaited_totals) {
@@ -608,7 +610,12 @@ impl Index {
 
     /// Returns the jobs that may have uncommitted files.
     pub fn with_output(&self) -> Vec<JobId> {
-        self.with_output.iter().copied().collect()
+        self.with_output.keys().copied().collect()
+    }
+
+    /// Returns whether a job was stopped, and cannot end before a worker has checked whether it has committed.
+    pub fn awaits_commit_check(&self, job: JobId) -> bool {
+        self.with_output.get(&job) == Some(&true) && self.state(job).is_some_and(|state| !state.is_final())
     }
 
     /// Returns the job that computes the totals for which `job` waits.

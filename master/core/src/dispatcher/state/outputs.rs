@@ -181,7 +181,7 @@ impl DispatcherState {
             return AbortOutcome::Refused(reason);
         }
         tracing::warn!(job_id = %job, error = reason, "the files of a stopped job were not removed; retrying");
-        AbortOutcome::Failed
+        AbortOutcome::Failed(reason)
     }
 
     fn abort_ended(&mut self, job: JobId, outcome: AbortOutcome) {
@@ -219,7 +219,8 @@ impl DispatcherState {
     }
 
     pub(super) fn explain_abort(&self, job: JobId) -> Option<Vec<String>> {
-        let failure = self.aborts.get(&job).and_then(|stage| stage.last_failure.clone());
+        let failure = self.aborts.get(&job).and_then(|stage| stage.last_failure.as_deref());
+        let failure = failure.or(self.outputs.last_failure(job)).map(str::to_owned);
         // Skip the first line of the scheduler's explanation, which counts rows.
         let details = self.core.explain(Stage::Abort.id(job)).into_iter().skip(1);
         Some(

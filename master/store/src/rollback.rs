@@ -1,0 +1,52 @@
+//! Prepares a store that may lack its latest commands, after a restore, a lost quorum or an accepted loss.
+
+use crate::kv::Writes;
+use crate::reads::Reads;
+use crate::record::{JobRecord, META_KEY, Meta, OutputState, Table, encode, job_key};
+use crate::{Opened, StoreError};
+use quipu_net::spec_json::SpecJson;
+use quipu_spec::ids::JobId;
+use quipu_spec::job::JobSpec;
+
+/// An unfinished job whose workers commit to a dataset.
+pub struct UnfinishedWrite {
+    pub job: JobId,
+    pub dataset: String,
+    record: JobRecord,
+}
+
+impl Opened {
+    /// Returns the unfinished jobs whose workers commit to a dataset.
+    pub fn unfinished_writes(&self) -> Result<Vec<UnfinishedWrite>, StoreError> {
+        let (mut unfinished, mut writes) = (Vec::new(), Vec::new());
+        self.jobs(&mut |job, record| {
+            unfinished.extend((!record.state.is_final()).then_some(job));
+            true
+        })?;
+        for job in unfinished {
+            let spec = self.spec(job)?.and_then(|json| JobSpec::from_json(&json).ok());
+            if let Some(sink) = spec.filter(JobSpec::worker_commits).and_then(|spec| spec.sink) {
+                writes.extend(self.job(job)?.map(|record| UnfinishedWrite { job, dataset: sink.folder, record }));
+            }
+        }
+        Ok(writes)
+    }
+
+    /// Gives the store a [new identity](Meta::restored), and returns the writes that the caller must commit.
+    ///
+    /// An unfinished job may have committed its dataset since the store's last command. The writes record that, so such
+    /// a job does not fail before a worker has checked the dataset.
+    pub fn after_rollback(&mut self, now_ms: u64) -> Result<Writes, StoreError> {
+        let head: Meta = self.head().restored(now_ms);
+        self.set_head(head);
+        let mut writes = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&head).into()))]);
+        for UnfinishedWrite { job, mut record, .. } in self.unfinished_writes()? {
+            let was_due = record.not_before_ms.is_none_or(|at_ms| at_ms <= now_ms);
+            if was_due && matches!(record.output, None | Some(OutputState::Staged)) {
+                record.output = Some(OutputState::Committing);
+                writes.insert((Table::Jobs, job_key(job).to_vec()), Some(encode(&record).into()));
+            }
+        }
+        Ok(writes)
+    }
+}
