@@ -14,7 +14,6 @@ mod publish;
 mod strays;
 
 pub(crate) use abort::marked_runs;
-pub use committed::DatasetVersion;
 pub(crate) use committed::{CommittedFiles, WrittenTypes};
 pub(crate) use listing::{Selection, StoredFile};
 pub(crate) use manifest::{DatasetRun, Manifest};

@@ -19,16 +19,16 @@ mod temporary;
 mod write;
 
 pub use cancel::Cancel;
+pub use dir::DatasetDir;
 pub use dir::layout::{PRIVATE_DIR, private_path, staged_path};
-pub use dir::{DatasetDir, DatasetVersion};
 pub use error::{DatasetError, is_storage_failure};
 pub use output_file::OutputFile;
 pub use quipu_calc::table::columnar::Codec;
 pub use quipu_node::config::{Config, LimitsConfig};
 pub use quipu_rows::{encode, windows};
 pub use read::{
-    ColumnStatistics, Dialect, LocalTable, OpenDataset, Quote, ReadOptions, TableUse, TextEncoding, UnfinishedCopy,
-    format_of_extension, listings, names_files, open, open_within, try_listings, words_of,
+    ColumnStatistics, DatasetVersion, Dialect, LocalTable, OpenDataset, Quote, ReadOptions, TableUse, TextEncoding,
+    UnfinishedCopy, format_of_extension, listings, names_files, open, open_within, try_listings, words_of,
 };
 pub use storage::SharedStorage;
 pub use temporary::{memory_file, scratch_file, temporary_table, write_table};

@@ -169,9 +169,29 @@ pub struct DatasetRead {
     /// Directories such as `day=1/`. If there are any, added rows conflict only in these and in those that the job replaces.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub partitions: BTreeSet<String>,
+    /// Patterns that selected no file of the dataset. It is a conflict if one now selects rows. If there are any and
+    /// `runs` is empty, nothing else conflicts.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub patterns: BTreeSet<DatasetPattern>,
+}
+
+/// A pattern with which a job has listed a dataset, or a directory above it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct DatasetPattern {
+    /// The pattern, relative to that directory.
+    pub glob: String,
+    /// The path from that directory to the dataset, with a trailing slash unless it is empty.
+    pub prefix: String,
 }
 
 impl DatasetRead {
+    /// Returns whether the job has only searched the dataset, and has found no file in it.
+    pub fn is_search(&self) -> bool {
+        self.runs.is_empty() && !self.patterns.is_empty()
+    }
+
     /// Returns what a job reads of the dataset in `dir`, judging by the paths and URLs in its spec.
     pub fn from_job(spec: &JobSpec, dir: &str) -> Option<Self> {
         let mut paths = Vec::from_iter(spec.lookups.values().filter_map(|lookup| lookup.table.path.as_ref()));

@@ -6,50 +6,12 @@ use crate::error::DatasetError;
 use crate::storage::SharedStorage;
 use quipu_calc::table::dataset::{WrittenColumn, written_delimiter};
 use quipu_node::files::SharedDirs;
-use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
-use quipu_spec::dataset::{DatasetRead, run_of};
+use quipu_node::objects::ObjectStores;
+use quipu_spec::dataset::run_of;
 use quipu_spec::job::{ColumnType, Spelling};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Instant;
-
-/// The version of a dataset that a reader saw, identified by the dataset's last committed run.
-#[derive(Clone, Debug)]
-pub struct DatasetVersion {
-    root: String,
-    /// The run that was committed last.
-    last_run: String,
-    pub(crate) read_at: Instant,
-}
-
-impl DatasetVersion {
-    /// Returns whether this version belongs to the dataset at `root`, even if the two paths or URLs are spelled
-    /// differently.
-    pub(crate) fn is_of(&self, root: &str, dirs: &SharedDirs) -> bool {
-        if is_url(root) {
-            return ObjectUrl::parse(root).is_ok_and(|url| ObjectUrl::parse(&self.root).is_ok_and(|own| own == url));
-        }
-        let identity =
-            |root: &str| dirs.metadata(root.as_ref()).ok().map(|directory| (directory.dev(), directory.ino()));
-        identity(root).is_some_and(|other| identity(&self.root) == Some(other))
-    }
-
-    /// Finds the earliest-read entry of `versions` that belongs to the dataset at `root`. Returns it as the
-    /// `output_read` value for a job that overwrites that dataset.
-    pub fn oldest_read<'v>(
-        versions: impl Iterator<Item = &'v Self>,
-        root: &str,
-        dirs: &SharedDirs,
-    ) -> Option<DatasetRead> {
-        let own = versions.filter(|version| version.is_of(root, dirs));
-        own.min_by_key(|version| version.read_at).map(Self::as_read)
-    }
-
-    pub(crate) fn as_read(&self) -> DatasetRead {
-        DatasetRead { runs: [self.last_run.clone()].into(), partitions: BTreeSet::new() }
-    }
-}
 
 /// The column types and the notation that each run of a dataset recorded in the manifest.
 #[derive(Default)]
@@ -127,8 +89,8 @@ pub(crate) struct CommittedFiles {
     by_dir: HashMap<String, Option<KnownDataset>>,
     /// The roots of the datasets whose manifests list a file that was passed to [`Self::has`].
     used: HashSet<String>,
-    /// The roots of the datasets in whose partitions a pattern has looked, even if it found no file.
-    searched: HashSet<String>,
+    /// The roots of the datasets in which a pattern has selected a file that is missing or not in the manifest.
+    skipped: HashSet<String>,
 }
 
 impl CommittedFiles {
@@ -139,7 +101,7 @@ impl CommittedFiles {
 
     /// Creates a lookup that ignores datasets outside `storage`.
     pub(crate) fn within(storage: &SharedStorage) -> Self {
-        Self { storage: storage.clone(), by_dir: HashMap::new(), used: HashSet::new(), searched: HashSet::new() }
+        Self { storage: storage.clone(), by_dir: HashMap::new(), used: HashSet::new(), skipped: HashSet::new() }
     }
 
     /// Returns the relative paths in the manifest of the absolute directory `root`, or `None` if it holds no dataset.
@@ -174,15 +136,9 @@ impl CommittedFiles {
         Ok(found)
     }
 
-    /// Counts the dataset at `root` as read if `selects` accepts a path like those of its rows. Call
-    /// [`Self::paths_in`] first.
-    pub(crate) fn note_search(&mut self, root: &str, selects: impl Fn(&str) -> bool) {
-        if let Some(Some(known)) = self.by_dir.get(root)
-            && !self.used.contains(root)
-            && known.paths.iter().chain(&known.manifest.example_path()).any(|path| selects(path))
-        {
-            self.searched.insert(root.to_owned());
-        }
+    /// Counts the dataset at `root` as read, although the files that a pattern selects in it may all be skipped.
+    pub(crate) fn note_skipped(&mut self, root: &str) {
+        self.skipped.insert(root.to_owned());
     }
 
     /// Returns a warning about a file for which [`Self::has`] has returned false.
@@ -208,14 +164,12 @@ impl CommittedFiles {
         self.used.iter().filter_map(|root| self.by_dir.get(root)?.as_ref())
     }
 
-    /// Returns the versions of the datasets that were searched, or in which [`Self::has`] has found files.
-    pub(crate) fn versions(&self) -> Vec<DatasetVersion> {
-        let version = |root: &String| {
+    /// Returns the root of each dataset that was read, its last run, and the time at which its manifest was read.
+    pub(crate) fn last_runs(&self) -> impl Iterator<Item = (&str, &str, Instant)> {
+        self.used.union(&self.skipped).filter_map(|root| {
             let known = self.by_dir.get(root)?.as_ref()?;
-            let last_run = known.manifest.runs.last()?.id.clone();
-            Some(DatasetVersion { root: root.clone(), last_run, read_at: known.read_at })
-        };
-        self.used.union(&self.searched).filter_map(version).collect()
+            Some((root.as_str(), known.manifest.runs.last()?.id.as_str(), known.read_at))
+        })
     }
 
     /// Returns the column types of the datasets in which [`Self::has`] has found files.

@@ -116,18 +116,6 @@ impl Manifest {
         self.files().map(|file| file.path.as_str())
     }
 
-    /// Returns a path like those that an append would add, if the dataset has no rows whose paths would show that.
-    pub(crate) fn example_path(&self) -> Option<String> {
-        if self.runs.iter().any(DatasetRun::has_rows) {
-            return None;
-        }
-        let run = self.runs.last()?;
-        let directory =
-            String::from_iter(self.partition_by.iter().map(|key| format!("{}=0/", key.replace('/', "%2F"))));
-        let extension = format!("{:?}", self.format).to_lowercase();
-        Some(format!("{directory}quipu-{}-00000000.{extension}", run.id))
-    }
-
     /// Removes all runs, and records them as replaced.
     pub(crate) fn remove_runs(&mut self) {
         self.replaced.extend(self.runs.drain(..).map(|run| run.id));

@@ -3,8 +3,9 @@
 use super::format_of_extension;
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing, WILDCARDS};
 use super::snapshot::{DatasetSnapshot, unfinished};
+use super::versions::DatasetVersion;
 use crate::dir::layout::{abort_marker, absolute};
-use crate::dir::{DatasetDir, DatasetVersion, Selection, WrittenTypes, back_off};
+use crate::dir::{DatasetDir, Selection, WrittenTypes, back_off};
 use crate::error::{DatasetError, is_storage_failure};
 use crate::storage::SharedStorage;
 use quipu_node::files::{SharedDirs, revalidate};
@@ -206,7 +207,8 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
     // duplicates.
     let is_exact = |file: &FoundFile| !file.name.contains(char::REPLACEMENT_CHARACTER);
     files.dedup_by(|one, other| sort_name(one) == sort_name(other) && is_exact(one));
-    let DatasetSnapshot { manifests, warnings, advisories, .. } = snapshot;
+    let DatasetSnapshot { manifests, warnings, advisories, searches, .. } = snapshot;
+    let versions = DatasetVersion::from_manifests(&manifests).chain(searches).collect();
     let types = manifests.types();
-    Ok(Some(FoundTable { files, is_one, versions: manifests.versions(), types, warnings, advisories }))
+    Ok(Some(FoundTable { files, is_one, versions, types, warnings, advisories }))
 }

@@ -4,9 +4,10 @@ use super::find::{FoundTable, find, too_many_files};
 use super::guesses::title_warning;
 use super::part::{PartReader, ReadyPart, format_of_extension};
 use super::pattern::{FileOrigin, FoundFile};
+use super::versions::DatasetVersion;
 use super::written::{keep_misread_as_text, respell_partition, restore_types};
+use crate::dir::WrittenTypes;
 use crate::dir::layout::{dataset_dirs, enclosing_dirs};
-use crate::dir::{DatasetVersion, WrittenTypes};
 use crate::error::DatasetError;
 use quipu_calc::table::columnar::{StoredTime, WideKeySearch, has_whole_microseconds, same_name};
 use quipu_calc::table::dataset::{

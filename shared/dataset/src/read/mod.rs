@@ -22,6 +22,7 @@ mod sheet;
 mod sheet_archive;
 mod snapshot;
 mod statistics;
+mod versions;
 mod written;
 
 pub use dialect::{Dialect, Quote, TextEncoding};
@@ -31,9 +32,10 @@ pub use local::LocalTable;
 pub use options::{ReadOptions, TableUse, words_of};
 pub use part::format_of_extension;
 pub use statistics::ColumnStatistics;
+pub use versions::DatasetVersion;
+pub(crate) use versions::selects_rows;
 
 use crate::cancel::Cancel;
-use crate::dir::DatasetVersion;
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
 use crate::temporary::is_memory_file;
@@ -284,7 +286,7 @@ impl OpenDataset {
         table::column_of(&self.schema, &name).or_else(|| table::similar_column(&self.schema, &name))
     }
 
-    /// Returns the versions of the datasets that the table's files belong to.
+    /// Returns the versions of the datasets that the table's files belong to, and of the directories that were searched.
     pub fn versions(&self) -> &[DatasetVersion] {
         &self.versions
     }

@@ -2,7 +2,7 @@
 
 use crate::dir::layout::PRIVATE_DIR;
 use crate::error::DatasetError;
-use globset::{GlobBuilder, GlobMatcher};
+use globset::{GlobBuilder, GlobMatcher, GlobSetBuilder};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use quipu_node::files::SharedDirs;
@@ -80,11 +80,6 @@ fn dataset_of(below: &str) -> Option<String> {
     Some(names().take(depth).flat_map(|name| [name, "/"]).collect())
 }
 
-/// Returns whether the start of a pattern ends within a list of alternatives.
-fn is_in_braces(start: &str) -> bool {
-    start.matches('{').count() > start.matches('}').count()
-}
-
 /// Selects files below a directory.
 #[derive(Clone)]
 pub(super) struct FilePattern {
@@ -117,6 +112,19 @@ impl FilePattern {
         Ok(Self { dir: dir.to_owned(), glob: Some(glob.compile_matcher()) })
     }
 
+    /// Creates a pattern for the current directory from a [`Self::glob`].
+    pub(super) fn from_glob(glob: &str) -> Option<Self> {
+        let glob = GlobBuilder::new(glob).literal_separator(true).build().ok()?;
+        // `compile_matcher` panics for a pattern that is too large or too deeply nested.
+        GlobSetBuilder::new().add(glob.clone()).build().ok()?;
+        Some(Self { dir: String::new(), glob: Some(glob.compile_matcher()) })
+    }
+
+    /// Returns the text of the pattern, relative to its directory.
+    pub(super) fn glob(&self) -> &str {
+        self.glob.as_ref().map_or("**", |glob| glob.glob().glob())
+    }
+
     /// Returns whether the pattern selects all files of its directory.
     pub(super) fn is_dir(&self) -> bool {
         self.glob.is_none()
@@ -124,7 +132,7 @@ impl FilePattern {
 
     /// Returns whether `name` is skipped as hidden. Names that start with `.` or `_` (markers, checksums, unfinished
     /// files) are hidden, unless a segment of the pattern starts with the same character.
-    fn hides(&self, name: &str) -> bool {
+    pub(super) fn hides(&self, name: &str) -> bool {
         let asks = |sign| {
             self.glob.iter().flat_map(|glob| glob.glob().glob().split('/')).any(|segment| segment.starts_with(sign))
         };
@@ -139,23 +147,6 @@ impl FilePattern {
             && self.glob.as_ref().is_none_or(|glob| around.any(|path| glob.is_match(path)))
     }
 
-    /// Returns the pattern with a wildcard for each partition that it names, if it names any.
-    pub(super) fn with_any_partition(&self) -> Option<Self> {
-        let glob = self.glob.as_ref().map(|glob| glob.glob().glob()).filter(|glob| glob.contains('='))?;
-        let (mut widened, mut rest) = (String::new(), glob);
-        while let Some((before, value)) = rest.split_once('=') {
-            widened.extend([before.trim_end_matches(|sign| !"/{,}".contains(sign)), "*"]);
-            // A value ends with its segment, or with the alternative that it is in.
-            let mut depth = 0;
-            rest = value.trim_start_matches(|sign| {
-                let is_end = depth == 0 && (sign == '/' || (",}".contains(sign) && is_in_braces(&widened)));
-                depth += i32::from("{[".contains(sign)) - i32::from("}]".contains(sign));
-                !is_end
-            });
-        }
-        Self::parse(&(widened + rest)).ok()
-    }
-
     /// Returns false if the pattern certainly selects nothing in the relative directory `below`, which ends with a slash.
     pub(super) fn may_enter(&self, below: &str) -> bool {
         let segments = self.glob.iter().flat_map(|glob| glob.glob().glob().split('/'));
@@ -166,7 +157,7 @@ impl FilePattern {
 
     /// Returns whether the entry `below`, at `depth`, matches the pattern or may be a directory that contains a match.
     fn leads_on(&self, below: &str, depth: usize) -> bool {
-        let glob = self.glob.as_ref().map_or("**", |glob| glob.glob().glob());
+        let glob = self.glob();
         let is_on_the_way = glob.contains("**") || depth < glob.split('/').count();
         (is_on_the_way && !below.split('/').any(|name| self.hides(name))) || self.takes(below)
     }
@@ -272,14 +263,6 @@ impl FilePattern {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn widened_pattern_takes_other_partitions() {
-        for text in ["*/k=1/*.csv", "*/k={1,2}/*.csv", "*/{k=1,k=2}", "{d/k=1,e/k=[1,2]}/*.csv", "*/k=a,b", "**/k=1/*"]
-        {
-            assert!(FilePattern::parse(text).unwrap().with_any_partition().unwrap().takes("d/k=9/a.csv"), "{text}");
-        }
-    }
 
     #[test]
     fn pattern_enters_only_directories_that_match_its_start() {

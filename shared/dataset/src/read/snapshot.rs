@@ -2,13 +2,13 @@
 //! may be in progress or interrupted, so the manifest decides which files are read.
 
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing};
+use super::versions::DatasetVersion;
 use crate::dir::layout::{PRIVATE_DIR, absolute, dataset_dirs, enclosing_dirs, is_final_path, staged_path};
 use crate::dir::{CommittedFiles, DatasetDir, Selection, StoredFile};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
 use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{directory_of, run_of};
-use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -18,6 +18,8 @@ use std::path::Path;
 pub(super) struct DatasetSnapshot<'s> {
     storage: &'s SharedStorage,
     pub(super) manifests: CommittedFiles,
+    /// The directories that patterns have searched.
+    pub(super) searches: Vec<DatasetVersion>,
     pub(super) warnings: Vec<String>,
     pub(super) advisories: Vec<String>,
 }
@@ -62,7 +64,13 @@ pub(super) fn unfinished(name: &str) -> DatasetError {
 
 impl<'s> DatasetSnapshot<'s> {
     pub(super) fn new(storage: &'s SharedStorage) -> Self {
-        Self { storage, manifests: CommittedFiles::within(storage), warnings: Vec::new(), advisories: Vec::new() }
+        Self {
+            storage,
+            manifests: CommittedFiles::within(storage),
+            searches: Vec::new(),
+            warnings: Vec::new(),
+            advisories: Vec::new(),
+        }
     }
 
     /// Drops the files that no manifest lists, and adds the committed files that match the pattern but are missing from
@@ -93,7 +101,10 @@ impl<'s> DatasetSnapshot<'s> {
         }
         let found: HashSet<&str> = kept.iter().filter_map(|file| file.name.strip_prefix(&pattern.dir)).collect();
         let mut located = Vec::new();
-        let widened = pattern.with_any_partition().unwrap_or_else(|| pattern.clone());
+        for name in &dropped {
+            dataset_dirs(&absolute(name)).into_iter().for_each(|root| self.manifests.note_skipped(root));
+        }
+        self.searches.extend(roots.iter().map(|root| DatasetVersion::from_search(root, &base, pattern)));
         for root in roots {
             let below = root.strip_prefix(&base).filter(|below| listing.datasets.contains(*below));
             let listed = match self.manifests.paths_in(&root) {
@@ -120,10 +131,8 @@ impl<'s> DatasetSnapshot<'s> {
                 is_final_path(path).then(|| (path.clone(), format!("{}{below}", pattern.dir)))
             });
             let missing = Vec::from_iter(missing);
-            // A job that finds a partition empty depends on that, as it does on the rows that it reads.
-            if let Some(below) = below {
-                let may_enter = LazyCell::new(|| pattern.may_enter(below));
-                self.manifests.note_search(&root, |path| widened.takes(&format!("{below}{path}")) && *may_enter);
+            if !missing.is_empty() {
+                self.manifests.note_skipped(&root);
             }
             let Some(files) = self.locate(&root, missing, pattern.is_dir() && root == base)? else {
                 return Ok(None);

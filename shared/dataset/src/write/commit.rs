@@ -7,11 +7,12 @@ use super::{DatasetWriter, RunWarnings};
 use crate::dir::layout::{PRIVATE_DIR, commit_marker, partition_key, staged_path};
 use crate::dir::{COMMIT_TRIES_MAX, DatasetRun, Manifest, Selection, StoredFile, back_off, marked_runs};
 use crate::error::DatasetError;
+use crate::read::selects_rows;
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::may_append;
 use quipu_node::objects::{ObjectError, is_url};
-use quipu_spec::dataset::{CommitMode, DatasetFile, directory_of, run_of};
+use quipu_spec::dataset::{CommitMode, DatasetFile, DatasetRead, directory_of, run_of};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 
@@ -143,7 +144,11 @@ impl DatasetWriter {
         };
         let replaces = |path: &str| self.mode == CommitMode::Overwrite || replaced.contains(path);
         let read = if self.mode.replaces_rows() { self.read.as_ref() } else { None };
-        if read.is_some_and(|read| new.has_changed(read, |file| replaces(&file.path))) {
+        let conflicts = |read: &DatasetRead| {
+            read.patterns.iter().any(|pattern| selects_rows(pattern, old))
+                || (!read.is_search() && new.has_changed(read, |file| replaces(&file.path)))
+        };
+        if read.is_some_and(conflicts) {
             return Err(DatasetError::InvalidData {
                 message: format!("conflict: another commit has changed {} since this job read it", self.dir.root),
                 hint: Some("nothing was overwritten; run the command again, so that it reads the current rows"),

@@ -145,7 +145,7 @@ impl WorkerRun {
             location,
             options,
             mode,
-            read: None,
+            read: Vec::new(),
             empty_columns: UntypedColumns::default(),
             key: None,
             origin,

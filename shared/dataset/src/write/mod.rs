@@ -25,8 +25,9 @@ pub use precision::PrecisionCheck;
 pub use repeat::{RunOrigin, TableOrigin};
 
 use crate::dir::layout::{PRIVATE_DIR, absolute, staged_path};
-use crate::dir::{DatasetDir, DatasetRun, DatasetVersion, Manifest, Selection, new_run_id};
+use crate::dir::{DatasetDir, DatasetRun, Manifest, Selection, new_run_id};
 use crate::error::DatasetError;
+use crate::read::DatasetVersion;
 use empty::UntypedColumns;
 use quipu_calc::ReduceError;
 use quipu_calc::program::JobProgram;
@@ -114,8 +115,8 @@ pub struct OutputTarget {
     location: String,
     options: WriteOptions,
     mode: CommitMode,
-    /// The oldest version of the output dataset that the job read as an input, if any.
-    read: Option<DatasetVersion>,
+    /// The versions of the job's tables, which may include the output dataset.
+    read: Vec<DatasetVersion>,
     empty_columns: UntypedColumns,
     key: Option<String>,
     origin: RunOrigin,
@@ -158,7 +159,7 @@ impl OutputTarget {
             location: location.to_owned(),
             options,
             mode,
-            read: None,
+            read: Vec::new(),
             empty_columns: UntypedColumns::default(),
             key: None,
             origin: RunOrigin::default(),
@@ -189,8 +190,7 @@ impl OutputTarget {
     /// Records the dataset [versions](crate::OpenDataset::versions) of a table that the job reads. If the job reads the
     /// dataset that it overwrites, its commit fails when another run has committed since the read.
     pub fn note_read(&mut self, versions: &[DatasetVersion]) {
-        let own = versions.iter().filter(|version| version.is_of(&self.location, &SharedDirs::Any));
-        self.read = own.chain(&self.read).min_by_key(|version| version.read_at).cloned();
+        self.read.extend_from_slice(versions);
     }
 
     /// Records which columns of the job's input have no values, so that their guessed types cause no warning.
@@ -200,7 +200,11 @@ impl OutputTarget {
 
     /// Returns the version of the output dataset that the job read, if the job replaces rows of that dataset.
     fn overwritten_read(&self) -> Option<DatasetRead> {
-        if self.mode.replaces_rows() { self.read.as_ref().map(DatasetVersion::as_read) } else { None }
+        if self.mode.replaces_rows() {
+            DatasetVersion::oldest_read(self.read.iter(), &self.location, &SharedDirs::Any)
+        } else {
+            None
+        }
     }
 
     /// Returns the path or URL.
@@ -415,6 +419,11 @@ impl DatasetWriter {
             types.retain(|name, _| self.is_partition(name));
         }
         types
+    }
+
+    /// Returns whether the job has read files of its output dataset.
+    fn has_read_output(&self) -> bool {
+        self.read.as_ref().is_some_and(|read| !read.is_search())
     }
 
     fn is_partition(&self, column: &str) -> bool {

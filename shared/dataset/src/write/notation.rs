@@ -336,8 +336,11 @@ mod tests {
             let scene = Scene::new();
             scene.write("k,v\n1.50,1\n").unwrap();
             let run = scene.manifest().runs.remove(0);
-            let read =
-                DatasetRead { runs: [run.id].into(), partitions: [directory_of(&run.files[0].path).into()].into() };
+            let read = DatasetRead {
+                runs: [run.id].into(),
+                partitions: [directory_of(&run.files[0].path).into()].into(),
+                ..DatasetRead::default()
+            };
             scene.write(&format!("k,v\n{added},2\n")).unwrap();
             assert_eq!(scene.manifest().has_changed(&read, |_| false), conflicts);
         }

@@ -175,7 +175,7 @@ impl DatasetWriter {
             let stray = strays.classify(&file.path);
             let is_known = match stray {
                 None => is_final_path(&file.path),
-                Some(StrayFile::Moved(_)) => self.mode == CommitMode::Overwrite && self.read.is_none(),
+                Some(StrayFile::Moved(_)) => self.mode == CommitMode::Overwrite && !self.has_read_output(),
                 Some(StrayFile::Replaced) => true,
                 Some(StrayFile::Unknown) => file.run() == Some(&self.run.id),
             };
@@ -199,7 +199,7 @@ impl DatasetWriter {
                     // A moved file's rows would be lost or duplicated if only one of its two partitions were replaced,
                     // and lost by a rewrite, which has not read it.
                     let is_unsafe = match stray {
-                        StrayFile::Moved(listed) if replaces(listed) => self.read.is_some() || !replaces(&file.path),
+                        StrayFile::Moved(listed) if replaces(listed) => self.has_read_output() || !replaces(&file.path),
                         StrayFile::Moved(_) => replaces(&file.path),
                         _ => false,
                     };

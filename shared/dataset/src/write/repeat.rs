@@ -159,7 +159,7 @@ impl DatasetWriter {
                 let is_known = run.fingerprint.contains_key(&digest_name("files", table));
                 runs.contains(&run.id) && files.as_ref().is_some_and(|files| files.is_empty() || is_known)
             }
-            None if self.origin.tables.is_empty() => table.is_empty() && self.read.is_some(),
+            None if self.origin.tables.is_empty() => table.is_empty() && self.has_read_output(),
             // The table is the result of an earlier pass over the other tables.
             None => self.origin.tables.keys().any(|table| self.rereads(table, run)),
         }
@@ -191,7 +191,7 @@ impl DatasetWriter {
     /// Completes a repeat whose job must not be submitted, and returns whether this run is one. Such a job would read
     /// its own output. This method blocks.
     pub fn finish_without_job(&self) -> Result<bool, DatasetError> {
-        let reads_output = self.read.is_some() || self.origin.tables.values().any(|table| !table.runs.is_empty());
+        let reads_output = self.has_read_output() || self.origin.tables.values().any(|table| !table.runs.is_empty());
         if !self.is_repeat || !reads_output {
             return Ok(false);
         }

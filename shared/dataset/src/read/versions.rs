@@ -1,0 +1,119 @@
+//! Records what a job has seen of datasets, so that its overwrite of one can detect a commit in between.
+//!
+//! A job that has read files of its output depends on that version. A job whose patterns found none there depends only
+//! on their absence, so its commit applies the same patterns to the manifest. That needs no version, and so also works
+//! for a dataset that did not exist.
+
+use super::pattern::FilePattern;
+use crate::dir::layout::absolute;
+use crate::dir::{CommittedFiles, Manifest};
+use quipu_node::files::SharedDirs;
+use quipu_node::objects::{ObjectUrl, is_url};
+use quipu_spec::dataset::{DatasetPattern, DatasetRead};
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Instant;
+
+/// The maximum length of a pattern that a commit compiles, which is that of a path. Specs are untrusted.
+const GLOB_BYTES_MAX: usize = 4096;
+
+/// What a reader saw of a dataset, or of a directory that may come to hold one.
+#[derive(Clone, Debug)]
+pub struct DatasetVersion {
+    root: String,
+    seen: Observation,
+}
+
+#[derive(Clone, Debug)]
+enum Observation {
+    Manifest { last_run: String, read_at: Instant },
+    Search(DatasetPattern),
+}
+
+/// Identifies a directory, however its path or URL is spelled.
+#[derive(PartialEq)]
+enum DirectoryId {
+    Url(ObjectUrl),
+    Inode(u64, u64),
+}
+
+impl DirectoryId {
+    fn new(dir: &str, dirs: &SharedDirs) -> Option<Self> {
+        if is_url(dir) {
+            return ObjectUrl::parse(dir).ok().map(Self::Url);
+        }
+        dirs.metadata(dir.as_ref()).ok().map(|found| Self::Inode(found.dev(), found.ino()))
+    }
+}
+
+/// Returns those of `root` and its ancestors that exist, each with the path from it to `root`.
+fn enclosing(root: &str, dirs: &SharedDirs) -> Vec<(DirectoryId, String)> {
+    let root = absolute(root);
+    let (path, mut spellings) = (Path::new(&root), BTreeSet::from([root.clone()]));
+    if !is_url(&root) {
+        let real = path.ancestors().find_map(|up| Some(up.canonicalize().ok()?.join(path.strip_prefix(up).ok()?)));
+        spellings.extend(real.map(|real| absolute(&format!("{}/", real.display()))));
+    }
+    let splits = spellings.iter().flat_map(|root| root.match_indices('/').map(|(slash, _)| root.split_at(slash + 1)));
+    let splits = splits.filter(|(_, below)| !below.split('/').any(|name| name == ".."));
+    splits.filter_map(|(above, below)| Some((DirectoryId::new(above, dirs)?, below.to_owned()))).collect()
+}
+
+impl DatasetVersion {
+    pub(super) fn from_manifests(manifests: &CommittedFiles) -> impl Iterator<Item = Self> {
+        manifests.last_runs().map(|(root, run, read_at)| Self {
+            root: root.to_owned(),
+            seen: Observation::Manifest { last_run: run.to_owned(), read_at },
+        })
+    }
+
+    /// Records that `pattern`, whose absolute directory is `base`, has searched `root`, which is above or below it.
+    pub(super) fn from_search(root: &str, base: &str, pattern: &FilePattern) -> Self {
+        let glob = globset::escape(base.strip_prefix(root).unwrap_or_default()) + pattern.glob();
+        let prefix = root.strip_prefix(base).unwrap_or_default().to_owned();
+        Self { root: root.to_owned(), seen: Observation::Search(DatasetPattern { glob, prefix }) }
+    }
+
+    /// Returns the `output_read` of a job that has seen `versions`, and overwrites the dataset at `root`: the version
+    /// that it read first, or else the patterns that reach the dataset.
+    pub fn oldest_read<'v>(
+        versions: impl Iterator<Item = &'v Self>,
+        root: &str,
+        dirs: &SharedDirs,
+    ) -> Option<DatasetRead> {
+        let mut versions = versions.peekable();
+        versions.peek()?;
+        let (enclosing, mut runs, mut patterns) = (enclosing(root, dirs), Vec::new(), BTreeSet::new());
+        for version in versions {
+            let Some(id) = DirectoryId::new(&version.root, dirs) else { continue };
+            for (_, below) in enclosing.iter().filter(|(above, _)| *above == id) {
+                match &version.seen {
+                    Observation::Manifest { last_run, read_at } if below.is_empty() => runs.push((read_at, last_run)),
+                    Observation::Manifest { .. } => {}
+                    Observation::Search(DatasetPattern { glob, prefix }) => {
+                        patterns.insert(DatasetPattern { glob: glob.clone(), prefix: format!("{prefix}{below}") });
+                    }
+                }
+            }
+        }
+        if let Some((_, run)) = runs.into_iter().min() {
+            return Some(DatasetRead { runs: [run.clone()].into(), ..DatasetRead::default() });
+        }
+        patterns.retain(|DatasetPattern { glob, prefix }| {
+            compile(glob).is_some_and(|own| own.may_enter(prefix) && !prefix.split('/').any(|name| own.hides(name)))
+        });
+        (!patterns.is_empty()).then(|| DatasetRead { patterns, ..DatasetRead::default() })
+    }
+}
+
+fn compile(glob: &str) -> Option<FilePattern> {
+    if glob.len() <= GLOB_BYTES_MAX { FilePattern::from_glob(glob) } else { None }
+}
+
+/// Returns whether `pattern` selects a file with rows in `manifest`. An invalid pattern selects every file.
+pub(crate) fn selects_rows(pattern: &DatasetPattern, manifest: &Manifest) -> bool {
+    let compiled = compile(&pattern.glob);
+    let takes = |path: &str| compiled.as_ref().is_none_or(|own| own.takes(&format!("{}{path}", pattern.prefix)));
+    manifest.files().any(|file| file.rows > 0 && takes(&file.path))
+}
