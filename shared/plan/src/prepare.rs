@@ -212,8 +212,8 @@ impl Planner {
             }
         }
         self.opener.fit_sink(&mut spec, &tables);
-        if options.resolution == Resolution::Frozen {
-            // No run lists the tables again, so the files of earlier runs must not conflict.
+        if matches!(options.resolution, Resolution::Frozen | Resolution::EachRun) {
+            // All runs of the schedule share this listing, so the files of earlier runs must not conflict.
             spec.output_read.take_if(|read| read.is_search());
         }
         Ok(PreparedJob { spec, tables, upload })
