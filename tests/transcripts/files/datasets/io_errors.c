@@ -1,6 +1,7 @@
 // A library for LD_PRELOAD. FAULT="CALL PATTERN SKIP COUNT" makes CALL fail for the paths that match PATTERN:
 // COUNT times, after SKIP such calls have succeeded. `opendir` fails with ESTALE, and the other calls with EIO. The
-// CALL `exit` ends the process at an `fsync`, without any cleanup.
+// CALL `exit` ends the process at an `fsync`, without any cleanup. The CALL `cache` reports an older modification
+// time for an open file, like a caching mount, until a `linkat` has looked up its path.
 
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -40,10 +41,20 @@ char *realpath(const char *path, char *resolved) {
     return fails("realpath", path, EIO) ? NULL : REAL(realpath)(path, resolved);
 }
 
+static _Atomic int is_revalidated;
+
+int linkat(int from_directory, const char *from, int directory, const char *path, int flags) {
+    if (fails("cache", path, 0)) is_revalidated = 1;
+    return REAL(linkat)(from_directory, from, directory, path, flags);
+}
+
 int statx(int directory, const char *path, int flags, unsigned mask, struct statx *found) {
     // Rust tests for this call with a null path.
     const char *volatile given = path;
-    return given && fails("statx", path, EIO) ? -1 : REAL(statx)(directory, path, flags, mask, found);
+    if (given && fails("statx", path, EIO)) return -1;
+    int result = REAL(statx)(directory, path, flags, mask, found);
+    if (result == 0 && !is_revalidated && fails_on("cache", directory)) found->stx_mtime.tv_sec--;
+    return result;
 }
 
 int fsync(int descriptor) {
