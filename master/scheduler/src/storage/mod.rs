@@ -61,6 +61,11 @@ pub enum StorageEvent {
         job: JobId,
         needs: StorageNeeds,
     },
+    /// The master has found more of its own mount points inside the job's output.
+    MountsFound {
+        job: JobId,
+        points: Vec<String>,
+    },
     /// A job was paused or resumed. A paused job does not fail for lack of workers.
     JobPaused {
         job: JobId,
@@ -175,6 +180,7 @@ impl StorageChecks {
             StorageEvent::WorkerJoined { worker, node } => self.join(worker, node),
             StorageEvent::WorkerLost { worker } => self.lose(worker),
             StorageEvent::JobStarted { job, needs } => self.start_job(job, needs),
+            StorageEvent::MountsFound { job, points } => self.change_output(job, |check, _| check.add_mounts(points)),
             StorageEvent::JobPaused { job, is_paused } => {
                 self.jobs.entry(job).and_modify(|state| state.is_paused = is_paused);
             }

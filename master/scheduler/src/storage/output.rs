@@ -333,8 +333,12 @@ impl OutputCheck {
             *counts.entry(point).or_default() += 1;
         }
         counts.retain(|point, count| *count > (view.nodes.len() / 2).max(1) && point.len() <= MOUNT_BYTES_MAX);
+        self.add_mounts(counts.into_keys().cloned());
+    }
+
+    pub(super) fn add_mounts(&mut self, points: impl IntoIterator<Item = String>) {
         let capacity = NESTED_MOUNTS_MAX.saturating_sub(self.nested_mounts.len());
-        self.nested_mounts.extend(counts.into_keys().take(capacity).cloned());
+        self.nested_mounts.extend(points.into_iter().take(capacity));
     }
 
     fn conclude(&mut self, round: Round, views: &Views, context: &mut ProbeContext) {

@@ -1,9 +1,10 @@
 //! Runs each probe on a thread of its own, because a call on a stale mount may never return.
 
-use super::ProbedStorage;
+use super::{ProbedStorage, nested_mounts};
 use parking_lot::Mutex;
 use quipu_spec::storage::{Mount, ProbeAnswer, ProbeId, ProbeMark, ProbeRequest, StorageProblem};
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -67,6 +68,27 @@ impl Prober {
             }),
             ProbeRequest::Clean { orphans, is_accepted } => self.clean(storage, probe, orphans, is_accepted),
         }
+    }
+
+    /// Finds the [`nested_mounts`] of the output `dir`, if its configured directory is behind a symbolic link. Calls
+    /// `found` on another thread, and only if there are any.
+    pub fn find_linked_mounts(
+        &self,
+        storage: &ProbedStorage,
+        dir: &str,
+        found: impl FnOnce(Vec<String>) + Send + 'static,
+    ) {
+        let dir = Path::new(dir);
+        let Ok(Some(root)) = storage.outputs.dir_of(dir) else { return };
+        let Ok(below) = dir.strip_prefix(root) else { return };
+        let (root, below) = (root.to_owned(), below.to_owned());
+        self.spawn(storage, &format!("links of {}", root.display()), move |storage| {
+            let real = storage.ok().and_then(|_| root.canonicalize().ok()).filter(|real| *real != root);
+            let points = real.map(|real| nested_mounts(&real.join(below))).unwrap_or_default();
+            if !points.is_empty() {
+                found(points);
+            }
+        });
     }
 
     /// Ends all probe rounds, because the master that started them is gone.

@@ -64,6 +64,14 @@ impl DispatcherState {
             }
             // The master is not probed for every job, and reading its mount table cannot hang.
             needs.nested_mounts = needs.output.as_ref().map(|dir| nested_mounts(dir.as_ref())).unwrap_or_default();
+            if let Some(dir) = &needs.output {
+                // Resolving a link can hang, so neither the dispatcher nor the job waits for it.
+                let dispatcher = self.ctx.myself.clone();
+                self.storage.prober.find_linked_mounts(&self.own_storage(), dir, move |points| {
+                    let found = Box::new(StorageEvent::MountsFound { job: id, points });
+                    let _ = dispatcher.cast(DispatcherMessage::StorageProbed(found));
+                });
+            }
             self.step_storage(StorageEvent::JobStarted { job: id, needs });
         }
     }
