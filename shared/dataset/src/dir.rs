@@ -10,6 +10,7 @@ pub(crate) mod layout;
 mod listing;
 mod manifest;
 mod partitions;
+mod placement;
 mod publish;
 mod strays;
 

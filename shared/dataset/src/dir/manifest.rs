@@ -51,6 +51,12 @@ pub(crate) struct DatasetRun {
     /// idempotency key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) fingerprint: BTreeMap<String, String>,
+    /// The absolute directory in which the run was committed. It leads from a copy of the dataset to the original.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) directory: Option<String>,
+    /// The partition directories that were mount points for the process that committed the run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) mounts: Vec<String>,
     /// The run's files that have not been replaced.
     pub(crate) files: Vec<DatasetFile>,
 }

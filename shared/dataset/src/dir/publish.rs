@@ -190,6 +190,7 @@ impl DatasetDir {
             return self.stores.delete(&self.at(&absent)).map_err(denied);
         }
         self.check_mounts(&replaced)?;
+        self.check_links(old, &replaced, run)?;
         replaced.iter().try_for_each(|file| self.check_removable(&file.path))
     }
 
@@ -295,7 +296,7 @@ impl DatasetDir {
         }
     }
 
-    fn is_on_nested_mount(&self, path: &str) -> bool {
+    pub(super) fn is_on_nested_mount(&self, path: &str) -> bool {
         self.nested_mounts.iter().any(|point| path.starts_with(point))
     }
 
@@ -346,7 +347,7 @@ impl DatasetDir {
     }
 }
 
-fn one_per_directory<'f>(files: &[&'f DatasetFile]) -> BTreeMap<&'f str, &'f str> {
+pub(super) fn one_per_directory<'f>(files: &[&'f DatasetFile]) -> BTreeMap<&'f str, &'f str> {
     files.iter().map(|file| (directory_of(&file.path), file.path.as_str())).collect()
 }
 

@@ -306,6 +306,8 @@ impl DatasetWriter {
             columns: BTreeMap::new(),
             fingerprint: repeat::fingerprint(&spec, &origin, mode, read.is_some()),
             spellings: BTreeMap::new(),
+            directory: None,
+            mounts: Vec::new(),
             files: Vec::new(),
         };
         Self {

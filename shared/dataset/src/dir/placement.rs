@@ -1,0 +1,120 @@
+//! Keeps a commit from changing the wrong directory: the one beneath a partition's missing mount, or the partition of
+//! another dataset behind a symbolic link.
+
+use super::layout::{absolute, enclosing_dirs, is_final_path, staged_path};
+use super::publish::one_per_directory;
+use super::{DatasetDir, DatasetRun, Manifest, Selection};
+use crate::error::DatasetError;
+use quipu_node::objects::is_url;
+use quipu_node::probe::nested_mounts;
+use quipu_spec::dataset::{DatasetFile, directory_of};
+use std::collections::{BTreeSet, HashSet};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+
+/// Returns the canonical path of a directory, with a trailing slash.
+fn resolved(dir: &str) -> Option<String> {
+    Some(format!("{}/", fs::canonicalize(absolute(dir)).ok()?.to_str()?.trim_end_matches('/')))
+}
+
+fn is_same_directory(one: &str, other: &str) -> bool {
+    let identity = |dir| fs::metadata(dir).ok().map(|found| (found.dev(), found.ino()));
+    identity(one).is_some_and(|one| identity(other) == Some(one))
+}
+
+impl DatasetDir {
+    /// Records in `run` where this process sees a local dataset, and which partitions it has mounted.
+    pub(crate) fn record_placement(&self, run: &mut DatasetRun) {
+        if !is_url(&self.root)
+            && let Some(real) = resolved(&self.root)
+        {
+            run.mounts = nested_mounts(real.as_ref());
+            run.mounts.retain(|point| enclosing_dirs(point).contains(&""));
+            // Tenants know a node's directories only by their configured paths.
+            run.directory = Some(if self.is_confined() { self.root.clone() } else { real });
+        }
+    }
+
+    /// Fails if the commit of `run`, from `old` to `new`, changes a directory that looks like a mount point without its
+    /// mount: it exists, and has none of its committed files.
+    ///
+    /// A user may also have deleted the files, so the directory must be a recorded mount. A cluster's worker needs no
+    /// record if the missing files stay in the manifest, because the dataset would then be incomplete in either case.
+    pub(crate) fn check_unmounted(&self, old: &Manifest, new: &Manifest, run: &DatasetRun) -> Result<(), DatasetError> {
+        let recorded: HashSet<&str> = old.runs.iter().flat_map(|run| &run.mounts).map(String::as_str).collect();
+        if is_url(&self.root) || old.partition_by.is_empty() || (recorded.is_empty() && !self.is_confined()) {
+            return Ok(());
+        }
+        let [before, after] = [old, new].map(|manifest| BTreeSet::from_iter(manifest.paths()));
+        let changed = before.symmetric_difference(&after).filter(|path| is_final_path(path));
+        for directory in BTreeSet::from_iter(changed.flat_map(|path| enclosing_dirs(directory_of(path)))) {
+            let files = || {
+                let below = before.range(directory..).copied().take_while(|path| path.starts_with(directory));
+                below.filter(|path| is_final_path(path))
+            };
+            let is_mounted = run.mounts.iter().any(|point| directory.starts_with(point));
+            // `check_mounts` reports the mounts of other nodes.
+            if directory.is_empty() || is_mounted || self.is_on_nested_mount(directory) {
+                continue;
+            }
+            let is_suspect =
+                recorded.contains(directory) || (self.is_confined() && files().any(|path| after.contains(path)));
+            if !is_suspect || !files().all(|path| self.lacks(path)) || self.lacks(directory) {
+                continue;
+            }
+            // Look in the order in which concurrent commits move a file: staged, published, and then replaced.
+            let lost: HashSet<_> = files().filter(|path| self.lacks(&staged_path(path)) && self.lacks(path)).collect();
+            if !lost.is_empty() && self.manifest()?.manifest.paths().any(|path| lost.contains(path)) {
+                let reason = "all its committed files are missing, so nothing was committed; a mount may be missing \
+                              there; if the files were deleted, remove the directory too";
+                return Err(DatasetError::write(
+                    &self.at(directory),
+                    io::Error::new(ErrorKind::CrossesDevices, reason),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::lacks_local_file`], but stays within the allowed directories, and is cheap if `path` exists.
+    fn lacks(&self, path: &str) -> bool {
+        let found = self.local_path(path).and_then(|path| self.dirs.metadata(&path));
+        found.is_err_and(|error| error.kind() == ErrorKind::NotFound) && self.lacks_local_file(path)
+    }
+
+    /// Fails if `run` would delete one of the `replaced` files through a symbolic link, and another dataset lists it.
+    /// Looks for that dataset around the link's target, and where the runs of `old` were committed.
+    pub(super) fn check_links(&self, old: &Manifest, replaced: &[&DatasetFile], run: &str) -> Result<(), DatasetError> {
+        // Workers refuse every link.
+        let Some(own) = (!self.is_confined()).then(|| resolved(&self.root)).flatten() else { return Ok(()) };
+        let targets = Vec::from_iter(one_per_directory(replaced).into_keys().filter_map(|directory| {
+            resolved(&self.at(directory)).filter(|target| *target != format!("{own}{directory}"))
+        }));
+        if targets.is_empty() {
+            return Ok(());
+        }
+        let mut roots = BTreeSet::from_iter(targets.iter().flat_map(|target| enclosing_dirs(target)));
+        roots.extend(old.runs.iter().filter_map(|run| run.directory.as_deref()).filter(|root| root.starts_with('/')));
+        let replaced: HashSet<&str> = replaced.iter().map(|file| file.path.as_str()).collect();
+        for root in roots.into_iter().filter(|root| !is_same_directory(root, &own)) {
+            let other = Self::for_user(root, &self.stores);
+            let manifest = match other.manifest() {
+                Ok(seen) => seen.manifest,
+                Err(error) if error.is_storage_failure() => return Err(error),
+                Err(_) => continue,
+            };
+            let common = manifest.paths().filter(|path| replaced.contains(path)).map(directory_of);
+            let is_shared = |directory: &&str| is_same_directory(&other.at(directory), &self.at(directory));
+            let Some(shared) = BTreeSet::from_iter(common).into_iter().find(is_shared) else { continue };
+            // A second mount of this dataset may have other inode numbers, but it shows the files of this run.
+            if !other.list(Selection::Private)?.iter().any(|file| file.run() == Some(run)) {
+                return Err(DatasetError::InvalidData {
+                    message: format!("{} is linked to files of the dataset in {root}", self.at(shared)),
+                    hint: Some("nothing was overwritten; remove the link, or copy the dataset with `cp -aL`"),
+                });
+            }
+        }
+        Ok(())
+    }
+}
