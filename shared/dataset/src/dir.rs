@@ -10,11 +10,11 @@ pub(crate) mod layout;
 mod listing;
 mod manifest;
 mod partitions;
+mod placement;
 mod publish;
 mod strays;
 
 pub(crate) use abort::marked_runs;
-pub use committed::DatasetVersion;
 pub(crate) use committed::{CommittedFiles, WrittenTypes};
 pub(crate) use listing::{Selection, StoredFile};
 pub(crate) use manifest::{DatasetRun, Manifest};

@@ -51,6 +51,12 @@ pub(crate) struct DatasetRun {
     /// idempotency key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) fingerprint: BTreeMap<String, String>,
+    /// The absolute directory in which the run was committed. It leads from a copy of the dataset to the original.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) directory: Option<String>,
+    /// The partition directories that were mount points for the process that committed the run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) mounts: Vec<String>,
     /// The run's files that have not been replaced.
     pub(crate) files: Vec<DatasetFile>,
 }
@@ -114,18 +120,6 @@ impl Manifest {
 
     pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
         self.files().map(|file| file.path.as_str())
-    }
-
-    /// Returns a path like those that an append would add, if the dataset has no rows whose paths would show that.
-    pub(crate) fn example_path(&self) -> Option<String> {
-        if self.runs.iter().any(DatasetRun::has_rows) {
-            return None;
-        }
-        let run = self.runs.last()?;
-        let directory =
-            String::from_iter(self.partition_by.iter().map(|key| format!("{}=0/", key.replace('/', "%2F"))));
-        let extension = format!("{:?}", self.format).to_lowercase();
-        Some(format!("{directory}quipu-{}-00000000.{extension}", run.id))
     }
 
     /// Removes all runs, and records them as replaced.
