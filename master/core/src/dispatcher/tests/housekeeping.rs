@@ -1,10 +1,11 @@
 //! Tests that time-driven work continues under load and after errors.
 
 use super::{Bench, sweep};
+use parking_lot::Mutex;
 use quipu_master_store::StoreError;
 use quipu_master_store::command::Command;
 use quipu_master_store::sequencer::{Decided, Sequencer};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Ends a job with a short retention, and calls `meanwhile` until the job is removed.
@@ -32,13 +33,15 @@ async fn steady_submissions_do_not_postpone_housekeeping() {
 
 struct RefusesFirstRemoval {
     sequencer: Box<dyn Sequencer>,
-    has_refused: AtomicBool,
+    error: Arc<Mutex<Option<StoreError>>>,
 }
 
 impl Sequencer for RefusesFirstRemoval {
     fn propose(&self, commands: Vec<Command>, decided: Decided) {
-        if matches!(commands[..], [Command::Forget { .. }]) && !self.has_refused.swap(true, Ordering::Relaxed) {
-            return decided(Err(StoreError::OlderMaster { needed: 2, agreed: 1 }));
+        if matches!(commands[..], [Command::Forget { .. }])
+            && let Some(error) = self.error.lock().take()
+        {
+            return decided(Err(error));
         }
         self.sequencer.propose(commands, decided);
     }
@@ -52,11 +55,21 @@ impl Sequencer for RefusesFirstRemoval {
     }
 }
 
+async fn assert_removal_is_retried_after(error: StoreError) {
+    let unused = Arc::new(Mutex::new(Some(error)));
+    let error = Arc::clone(&unused);
+    let bench = Bench::start_with(1, |kv| kv, |sequencer| Box::new(RefusesFirstRemoval { sequencer, error })).await;
+    assert_job_expires(&bench, || {}).await;
+    assert!(unused.lock().is_none());
+    bench.tree.stop().await;
+}
+
 #[tokio::test]
 async fn refused_housekeeping_is_retried() {
-    let has_refused = AtomicBool::new(false);
-    let bench =
-        Bench::start_with(1, |kv| kv, |sequencer| Box::new(RefusesFirstRemoval { sequencer, has_refused })).await;
-    assert_job_expires(&bench, || {}).await;
-    bench.tree.stop().await;
+    assert_removal_is_retried_after(StoreError::OlderMaster { needed: 2, agreed: 1 }).await;
+}
+
+#[tokio::test]
+async fn housekeeping_continues_after_a_brief_loss_of_quorum() {
+    assert_removal_is_retried_after(StoreError::NotLeader { leader: None }).await;
 }

@@ -6,16 +6,13 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use quipu_api::service::{DataService, JobState, QueueService, StatusService};
 use quipu_master_store::StoreError;
-use quipu_master_store::command::Command;
 use quipu_master_store::kv::{Each, Kv, Writes};
 use quipu_master_store::record::Table;
-use quipu_master_store::sequencer::{Decided, Sequencer};
 use quipu_net::wire::Payload;
 use quipu_spec::ids::JobId;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::ThreadId;
-use std::time::Duration;
 
 /// Store tables that note which thread reads them, and can make the jobs table unreadable.
 struct Watched {
@@ -117,49 +114,5 @@ async fn store_is_read_on_blocking_threads() {
     bench.master.job_shards(served).await.expect("a map");
     bench.master.retry(served, None).await.expect("accepted");
     assert!(blocking().iter().all(|table| *table == Table::Jobs), "{:?}", blocking());
-    bench.tree.stop().await;
-}
-
-/// Refuses the first `Forget` command, like a leader that has briefly lost its quorum.
-struct RefusesOnce {
-    sequencer: Box<dyn Sequencer>,
-    has_refused: Arc<AtomicBool>,
-}
-
-impl Sequencer for RefusesOnce {
-    fn propose(&self, commands: Vec<Command>, decided: Decided) {
-        if matches!(commands[..], [Command::Forget { .. }]) && !self.has_refused.swap(true, Ordering::Relaxed) {
-            return decided(Err(StoreError::NotLeader { leader: None }));
-        }
-        self.sequencer.propose(commands, decided);
-    }
-
-    fn waiting_bytes(&self) -> usize {
-        self.sequencer.waiting_bytes()
-    }
-
-    fn failure(&self) -> Option<StoreError> {
-        self.sequencer.failure()
-    }
-}
-
-/// A dispatcher that kept waiting for the refused command would never release or forget another job.
-#[tokio::test]
-async fn housekeeping_continues_after_the_store_refuses_a_command() {
-    let has_refused = Arc::new(AtomicBool::new(false));
-    let refusing = |sequencer| -> Box<dyn Sequencer> {
-        Box::new(RefusesOnce { sequencer, has_refused: Arc::clone(&has_refused) })
-    };
-    let bench = Bench::start_with(1, |kv| kv, refusing).await;
-    let mut short_lived = sweep(10);
-    (short_lived.deadline_ms, short_lived.queue.retention_ms) = (Some(1), Some(1));
-    let job = bench.submit(short_lived).await;
-    let forgotten = async {
-        while bench.jobs().index(|index| index.state(job)).is_some() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), forgotten).await.expect("the job is forgotten");
-    assert!(has_refused.load(Ordering::Relaxed));
     bench.tree.stop().await;
 }
