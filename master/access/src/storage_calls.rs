@@ -2,10 +2,10 @@
 //! outage would take every blocking thread of the master.
 
 use parking_lot::Mutex;
-use quipu_net::tasks;
+use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId};
-use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, mpsc};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -17,10 +17,12 @@ const SLOW_OPENINGS_MAX: usize = 16;
 const SUBMISSIONS_MAX: usize = 32;
 /// The limit on slow openings, and on submissions, over all storages: each a quarter of tokio's blocking threads.
 const THREADS_MAX: usize = 128;
-/// How long the caller waits for a new probe.
-const PROBE_WAIT: Duration = Duration::from_millis(200);
-/// How long the answer to a probe is valid if it arrives after [`PROBE_WAIT`].
-const LATE_ANSWER_TTL: Duration = Duration::from_secs(5);
+/// The number of workbooks that open tables in one storage at a time.
+const WORKBOOKS_MAX: usize = 2;
+/// The limit on workbooks over all storages. It is low because their memory is not charged to a budget.
+const ALL_WORKBOOKS_MAX: usize = 8;
+/// The duration of a call after which operators are warned about its storage.
+pub const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// The shared directories and buckets that a job reads, as a list for messages.
 pub type StorageName = Arc<str>;
@@ -31,8 +33,16 @@ pub struct StorageCalls {
     openings: Mutex<BTreeMap<(Epoch, JobId), (StorageName, Instant)>>,
     submissions: Mutex<BTreeMap<StorageName, Arc<Semaphore>>>,
     all_submissions: Arc<Semaphore>,
-    /// The probes that missed [`PROBE_WAIT`], each with the time of its answer.
-    late_probes: Mutex<BTreeMap<StorageName, Arc<OnceLock<Instant>>>>,
+    /// The calls of submissions and workbooks.
+    requests: Mutex<Vec<Weak<StorageCall>>>,
+}
+
+/// A request's use of a storage, which lasts until this is dropped.
+pub struct StorageCall {
+    storage: StorageName,
+    since: Instant,
+    /// The namespace, if the request is a workbook.
+    workbook_of: Option<Namespace>,
 }
 
 /// Counts as an opening until it is dropped.
@@ -50,6 +60,7 @@ impl Drop for OpeningPermit<'_> {
 /// Counts as a submission until it is dropped.
 pub struct SubmissionPermit {
     _held: [Option<OwnedSemaphorePermit>; 2],
+    _call: Arc<StorageCall>,
 }
 
 impl Default for StorageCalls {
@@ -58,7 +69,7 @@ impl Default for StorageCalls {
             openings: Mutex::default(),
             submissions: Mutex::default(),
             all_submissions: Arc::new(Semaphore::new(THREADS_MAX)),
-            late_probes: Mutex::default(),
+            requests: Mutex::default(),
         }
     }
 }
@@ -95,36 +106,49 @@ impl StorageCalls {
         let own = {
             let mut submissions = self.submissions.lock();
             submissions.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
-            Arc::clone(submissions.entry(storage).or_insert_with(|| Arc::new(Semaphore::new(SUBMISSIONS_MAX))))
+            Arc::clone(
+                submissions.entry(Arc::clone(&storage)).or_insert_with(|| Arc::new(Semaphore::new(SUBMISSIONS_MAX))),
+            )
         };
         let all = Arc::clone(&self.all_submissions);
         // Acquiring cannot fail, because the semaphores are never closed.
-        SubmissionPermit { _held: [own.acquire_owned().await.ok(), all.acquire_owned().await.ok()] }
+        let held = [own.acquire_owned().await.ok(), all.acquire_owned().await.ok()];
+        SubmissionPermit { _held: held, _call: add_call(&mut self.requests.lock(), storage, None) }
     }
 
-    /// Returns whether `storage` answers `probe`, which runs on another thread unless an earlier probe is still running.
-    /// Blocks briefly. If the storage is only slow, a later call returns true.
-    pub fn responds(&self, storage: StorageName, probe: impl FnOnce() + Send + 'static) -> bool {
-        let mut late_probes = self.late_probes.lock();
-        late_probes.retain(|_, answered| answered.get().is_none_or(|at| at.elapsed() < LATE_ANSWER_TTL));
-        if let Some(answered) = late_probes.get(&storage) {
-            return answered.get().is_some();
+    /// Notes that a workbook opens its tables. Returns `None` if another of its namespace is still opening tables in
+    /// `storage`, or too many of any namespace are.
+    pub fn begin_workbook(&self, namespace: &Namespace, storage: StorageName) -> Option<Arc<StorageCall>> {
+        let mut requests = self.requests.lock();
+        let all = requests.iter().filter_map(Weak::upgrade).filter(|call| call.workbook_of.is_some());
+        let mut same_storage = all.clone().filter(|call| call.storage == storage);
+        if all.count() >= ALL_WORKBOOKS_MAX
+            || same_storage.clone().count() >= WORKBOOKS_MAX
+            || same_storage.any(|call| call.workbook_of.as_ref() == Some(namespace))
+        {
+            return None;
         }
-        let (sender, receiver) = mpsc::channel();
-        let answered = Arc::new(OnceLock::new());
-        let answer = Arc::clone(&answered);
-        tasks::spawn_blocking(move || {
-            probe();
-            answer.get_or_init(Instant::now);
-            // The caller may have stopped waiting.
-            let _ = sender.send(());
-        });
-        let is_late = receiver.recv_timeout(PROBE_WAIT) == Err(mpsc::RecvTimeoutError::Timeout);
-        if is_late {
-            late_probes.insert(storage, answered);
-        }
-        !is_late
+        Some(add_call(&mut requests, storage, Some(namespace.clone())))
     }
+
+    /// Returns the storages with a call that has lasted at least `duration`.
+    pub fn awaited_for(&self, duration: Duration) -> BTreeSet<StorageName> {
+        let mut calls = Vec::from_iter(self.openings.lock().values().cloned());
+        let requests = self.requests.lock();
+        calls.extend(requests.iter().filter_map(Weak::upgrade).map(|call| (Arc::clone(&call.storage), call.since)));
+        calls.into_iter().filter(|(_, since)| since.elapsed() >= duration).map(|(storage, _)| storage).collect()
+    }
+}
+
+fn add_call(
+    calls: &mut Vec<Weak<StorageCall>>,
+    storage: StorageName,
+    workbook_of: Option<Namespace>,
+) -> Arc<StorageCall> {
+    let call = Arc::new(StorageCall { storage, since: Instant::now(), workbook_of });
+    calls.retain(|call| call.strong_count() > 0);
+    calls.push(Arc::downgrade(&call));
+    call
 }
 
 #[cfg(test)]
@@ -141,6 +165,32 @@ mod tests {
         assert!(begin("/healthy").is_some());
         held.pop();
         assert!(begin("/hung").is_some());
+    }
+
+    #[test]
+    fn workbooks_are_limited_by_namespace_and_storage() {
+        let calls = StorageCalls::default();
+        let begin = |namespace: &str, storage: &str| calls.begin_workbook(&namespace.parse().unwrap(), storage.into());
+        let _first = begin("a", "/hung").unwrap();
+        assert!(begin("a", "/hung").is_none());
+        let _second = begin("b", "/hung").unwrap();
+        assert!(begin("c", "/hung").is_none());
+        let others = Vec::from_iter((0..100).map_while(|number| begin("a", &format!("/{number}"))));
+        assert_eq!(others.len(), ALL_WORKBOOKS_MAX - 2);
+    }
+
+    #[test]
+    fn storage_is_awaited_until_its_call_ends() {
+        let calls = StorageCalls::default();
+        let held = (
+            calls.begin_opening(Epoch(1), JobId(1), "/a".into()),
+            calls.begin_submission("/b".into()).now_or_never(),
+            calls.begin_workbook(&Namespace::default(), "/c".into()),
+        );
+        assert_eq!(calls.awaited_for(Duration::ZERO), ["/a", "/b", "/c"].map(StorageName::from).into());
+        assert!(calls.awaited_for(Duration::MAX).is_empty());
+        drop(held);
+        assert!(calls.awaited_for(Duration::ZERO).is_empty());
     }
 
     #[test]

@@ -13,6 +13,7 @@ use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::run_ids::{identity_of, identity_of_key, with_identity};
 use quipu_calc::table::dataset::in_parallel;
 use quipu_calc::totals::bound_total;
+use quipu_master_access::storage_calls::StorageName;
 use quipu_master_store::command::{Command, NewJob};
 use quipu_master_store::index::Opener;
 use quipu_master_store::keys::{KeyOwner, scoped_key};
@@ -22,11 +23,14 @@ use quipu_master_store::record::{JobFacts, RecheckRecord};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::spec_json::SpecJson;
 use quipu_node::files::SharedDirs;
+use quipu_spec::access::Namespace;
 use quipu_spec::dataset::run_id;
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::{FileVersion, JobKind, JobSpec, ResultFormat, TableInput};
+use quipu_spec::query::{JobSources, TableSource};
 use quipu_workbook::value_of_earlier_pass;
 use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 
 /// The number of copies of a function definition that a new job makes: in its spec, in the spec for workers, as JSON,
 /// and in the store's buffers.
@@ -43,7 +47,8 @@ pub enum JobOrigin {
         job: JobId,
         permille: Option<u32>,
     },
-    /// A run of a schedule that was due at `due_ms`, or was started manually.
+    /// A run of a schedule that was due at `due_ms`, or was started manually. The files of a due run must already be
+    /// pinned with [`JobOpener::note_version`], so that its submission cannot block on shared storage.
     Schedule {
         schedule: ScheduleId,
         due_ms: Option<u64>,
@@ -86,7 +91,7 @@ impl JobOpener {
             (JobOrigin::Recheck { .. }, sources) => *sources = None,
             _ => {}
         }
-        if !request.spec.is_unresolved() {
+        if !request.spec.is_unresolved() && !matches!(origin, JobOrigin::Schedule { due_ms: Some(_), .. }) {
             self.note_version(&mut request.spec, origin)?;
         }
         // A verification job must not use the cache, because a cached output would verify nothing.
@@ -205,8 +210,17 @@ impl JobOpener {
         }
     }
 
+    /// Names the storage of a job that would read `paths`, like [`Self::storage_name`].
+    pub fn storage_of_paths(&self, namespace: &Namespace, paths: Vec<PathBuf>) -> Option<StorageName> {
+        let mut spec = JobSpec::new(JobKind::Eval { formulas: Vec::new() });
+        spec.queue.namespace = namespace.clone();
+        let table = Some(TableSource { paths, ..TableSource::default() });
+        spec.sources = Some(Box::new(JobSources { table, ..JobSources::default() }));
+        self.storage_name([&spec])
+    }
+
     /// Pins the current versions of a job's shared files, which other programs may change. Blocks on their disk.
-    pub(crate) fn note_version(&self, spec: &mut JobSpec, origin: JobOrigin) -> Result<(), ServiceError> {
+    pub fn note_version(&self, spec: &mut JobSpec, origin: JobOrigin) -> Result<(), ServiceError> {
         /// Opening fewer files takes less time than starting a thread.
         const THREAD_FILES_MIN: usize = 64;
         let total = bound_total(spec).or_else(|| value_of_earlier_pass(spec));

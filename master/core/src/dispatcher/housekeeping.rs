@@ -1,10 +1,14 @@
 //! Time-driven work: releases scheduled jobs, ends queued jobs whose deadline has passed, removes expired jobs and
 //! submits the runs of schedules. Reading the store and compiling the jobs of schedules happen on a blocking thread.
+//! A round never accesses shared storage.
 
+use super::pinning::Pinning;
 use super::{Context, DispatcherArgs, DispatcherMessage};
+use bytes::Bytes;
 use quipu_api::calendar::CronPattern;
 use quipu_api::service::{ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
+use quipu_master_access::storage_calls::{StorageName, WARN_AFTER};
 use quipu_master_input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
 use quipu_master_jobs::entry::ArrivingJobs;
 use quipu_master_jobs::errors::store_error;
@@ -22,9 +26,10 @@ use quipu_master_store::{Store, StoreError};
 use quipu_net::tasks;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::ids::{JobId, ScheduleId};
-use quipu_spec::job::{Dependency, DependencyEnd, ScheduleSpec};
-use std::collections::BTreeSet;
+use quipu_spec::job::{Dependency, DependencyEnd, JobSpec, ScheduleSpec};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
 
@@ -46,6 +51,21 @@ pub(super) struct Housekeeping {
     schedules: Arc<Vec<Recurring>>,
     /// The Unix time at which the next of `schedules` is due.
     schedule_due_ms: Option<u64>,
+    /// The runs that wait for their files. A round takes them while it reads.
+    pending: BTreeMap<ScheduleId, PendingRun>,
+    /// Whether a pending run has become ready since the last round began.
+    is_run_ready: Arc<AtomicBool>,
+    /// The storages that the log last reported as slow.
+    slow_storages: BTreeSet<StorageName>,
+}
+
+/// A due run whose files are being opened.
+struct PendingRun {
+    /// The Unix time at which the run was found due. It is decided as of then, so slow storage does not make it missed.
+    found_ms: u64,
+    /// The schedule's stored spec at that time.
+    spec: Bytes,
+    job: Pinning,
 }
 
 /// A schedule with its parsed pattern, which is cached because parsing costs more than matching.
@@ -57,14 +77,6 @@ struct Recurring {
 }
 
 impl Recurring {
-    /// Returns whether submitting a run would block on a hung mount. Only a frozen run opens its files at that time.
-    fn would_block(&self, args: &DispatcherArgs) -> bool {
-        let job = &self.spec.job;
-        let probed = args.opener.storage_name([job]).zip(args.opener.mount_probe(job));
-        job.sources.is_none()
-            && probed.is_some_and(|(storage, probe)| !args.jobs.storage_calls.responds(storage, probe))
-    }
-
     fn figures(&self) -> ScheduleFigures {
         ScheduleFigures {
             schedule: self.id,
@@ -80,6 +92,7 @@ pub(crate) struct DueRead {
     /// Jobs whose deadline passed while they were queued, each with that deadline in milliseconds.
     pub(super) overdue: Vec<(JobId, u64)>,
     schedules: Arc<Vec<Recurring>>,
+    pending: BTreeMap<ScheduleId, PendingRun>,
     runs: DueRuns,
 }
 
@@ -103,7 +116,17 @@ fn deadline_ms(store: &Store, job: JobId) -> u64 {
 }
 
 impl DueRuns {
-    fn find(schedules: &[Recurring], args: &DispatcherArgs, now_ms: u64) -> Self {
+    fn find(
+        ctx: &Context,
+        schedules: &[Recurring],
+        pending: &mut BTreeMap<ScheduleId, PendingRun>,
+        is_run_ready: &Arc<AtomicBool>,
+        now_ms: u64,
+    ) -> Self {
+        let args = &ctx.args;
+        let retry_ms = Some(now_ms + PERIOD_MAX.as_millis() as u64);
+        // The runs of paused, edited and removed schedules are not put back.
+        let mut were_pending = std::mem::take(pending);
         let mut due = Self::default();
         // The schedules whose latest run may change with this batch. Schedules that depend on them have higher ids, so
         // the loop visits those later.
@@ -113,20 +136,18 @@ impl DueRuns {
             let ScheduleSpec { missed, missed_within_ms, overlap, .. } = schedule.spec;
             let rules = RunRules { missed, missed_within_ms, catch_up_max: args.catch_up_max, overlap };
             let decided_ms = schedule.record.decided_at(now_ms);
-            let mut decision = decide(&schedule.pattern, decided_ms, &rules, !unfinished.is_empty(), now_ms);
+            let begun = were_pending.remove(&schedule.id).filter(|run| run.spec == schedule.record.spec);
+            let found_ms = begun.as_ref().map_or(now_ms, |run| run.found_ms.min(now_ms));
+            let mut decision = decide(&schedule.pattern, decided_ms, &rules, !unfinished.is_empty(), found_ms);
             if !matches!(decision, ScheduleDecision::Wait(_)) {
                 changing.insert(schedule.id);
-                let retry = ScheduleDecision::Wait(Some(now_ms + PERIOD_MAX.as_millis() as u64));
-                if schedule.spec.after.iter().any(|earlier| changing.contains(earlier)) {
+                if begun.is_none() && schedule.spec.after.iter().any(|earlier| changing.contains(earlier)) {
                     // If the batch has commands, the next round follows it at once.
-                    decision = retry;
-                } else if matches!(decision, ScheduleDecision::Run { .. }) && schedule.would_block(args) {
-                    tracing::warn!(schedule_id = %schedule.id, "run of a schedule waits for the mount of its table");
-                    decision = retry;
+                    decision = ScheduleDecision::Wait(retry_ms);
                 }
             }
             match decision {
-                ScheduleDecision::Wait(at_ms) => due.next_due_ms = due.next_due_ms.into_iter().chain(at_ms).min(),
+                ScheduleDecision::Wait(at_ms) => due.wake_at(at_ms),
                 ScheduleDecision::Skip { runs, up_to_ms, reason } => {
                     let reason = match reason {
                         SkipReason::Missed => LeftOut::Missed,
@@ -135,8 +156,19 @@ impl DueRuns {
                     due.skip_runs(schedule.id, up_to_ms, runs, reason);
                 }
                 ScheduleDecision::Run { due_ms, earlier } => {
+                    let origin = JobOrigin::Schedule { schedule: schedule.id, due_ms: Some(due_ms) };
+                    let mut begun = begun.unwrap_or_else(|| PendingRun {
+                        found_ms,
+                        spec: schedule.record.spec.clone(),
+                        job: Pinning::begin(ctx, schedule.spec.job.clone(), origin, is_run_ready),
+                    });
+                    let Some(job) = begun.job.take() else {
+                        pending.insert(schedule.id, begun);
+                        due.wake_at(retry_ms);
+                        continue;
+                    };
                     let after = if earlier == EarlierRuns::FinishFirst { unfinished.last() } else { None };
-                    match run(args, schedule, due_ms, after.copied()) {
+                    match job.and_then(|job| run(args, schedule, job, origin, after.copied())) {
                         Ok((command, reservation)) => {
                             due.arriving.push(reservation);
                             due.commands.push(command);
@@ -148,6 +180,10 @@ impl DueRuns {
             }
         }
         due
+    }
+
+    fn wake_at(&mut self, at_ms: Option<u64>) {
+        self.next_due_ms = self.next_due_ms.into_iter().chain(at_ms).min();
     }
 
     fn skip_runs(&mut self, schedule: ScheduleId, up_to_ms: u64, runs: u64, reason: LeftOut) {
@@ -173,6 +209,7 @@ impl Housekeeping {
         if std::mem::replace(&mut self.is_running, true) {
             return;
         }
+        self.log_slow_storages(ctx);
         self.sweep_uploads(ctx);
         if !std::mem::replace(&mut self.results_swept, true) {
             let (opener, jobs) = (ctx.args.opener.clone(), Arc::clone(&ctx.args.jobs));
@@ -189,14 +226,17 @@ impl Housekeeping {
         // A restarted dispatcher has no schedules cached, so it reads them even if they have not changed.
         let is_cached = std::mem::replace(&mut self.schedules_read, true);
         let changed = ctx.args.jobs.take_schedules_changed() || !is_cached;
-        let is_due = changed || self.schedule_due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        let is_run_ready = self.is_run_ready.swap(false, Ordering::Acquire);
+        let is_due = changed || is_run_ready || self.schedule_due_ms.is_some_and(|due_ms| due_ms <= now_ms);
         if overdue.is_empty() && !is_due {
             return self.propose(ctx, DueRuns { next_due_ms: self.schedule_due_ms, ..DueRuns::default() });
         }
         let (store, dispatcher) = (Arc::clone(ctx.store()), ctx.myself.clone());
         let (mut schedules, next_due_ms) = (Arc::clone(&self.schedules), self.schedule_due_ms);
-        let args = ctx.args.clone();
+        let (mut pending, is_run_ready) = (std::mem::take(&mut self.pending), Arc::clone(&self.is_run_ready));
+        let ctx = Context { args: ctx.args.clone(), myself: ctx.myself.clone(), epoch: ctx.epoch };
         let read = move || {
+            let args = &ctx.args;
             if changed {
                 match store.schedules() {
                     Ok(records) => {
@@ -211,12 +251,12 @@ impl Housekeeping {
                 }
             }
             let runs = if is_due {
-                DueRuns::find(&schedules, &args, now_ms)
+                DueRuns::find(&ctx, &schedules, &mut pending, &is_run_ready, now_ms)
             } else {
                 DueRuns { next_due_ms, ..DueRuns::default() }
             };
             let overdue = overdue.into_iter().map(|job| (job, deadline_ms(&store, job))).collect();
-            DueRead { overdue, schedules, runs }
+            DueRead { overdue, schedules, pending, runs }
         };
         tasks::spawn(async move {
             match tasks::spawn_blocking(read).await {
@@ -230,6 +270,7 @@ impl Housekeeping {
 
     pub(super) fn resume(&mut self, ctx: &Context, read: DueRead) {
         self.schedules = read.schedules;
+        self.pending = read.pending;
         self.propose(ctx, read.runs);
     }
 
@@ -278,6 +319,18 @@ impl Housekeeping {
         );
     }
 
+    /// Logs the start and the end of each long wait for shared storage.
+    fn log_slow_storages(&mut self, ctx: &Context) {
+        let slow = ctx.args.jobs.storage_calls.awaited_for(WARN_AFTER);
+        for storage in slow.difference(&self.slow_storages) {
+            tracing::warn!(storage = &**storage, "master waits for shared storage; check its mounts and object stores");
+        }
+        for storage in self.slow_storages.difference(&slow) {
+            tracing::info!(storage = &**storage, "master no longer waits for shared storage");
+        }
+        self.slow_storages = slow;
+    }
+
     /// Removes uploads that no job reads, at most once per [`SWEEP_PERIOD`]. Recent uploads are kept, because their
     /// jobs may not have been submitted yet.
     fn sweep_uploads(&mut self, ctx: &Context) {
@@ -320,7 +373,9 @@ impl Housekeeping {
     pub(super) fn watch_clock(&mut self, ctx: &Context) {
         let now_ms = unix_ms();
         let due_ms = ctx.args.jobs.index(|index| index.next_due_ms(self.deadlines_checked_ms));
-        let due_ms = due_ms.into_iter().chain(self.schedule_due_ms).min();
+        // The tick of a run that became ready during a round was ignored.
+        let ready_ms = self.is_run_ready.load(Ordering::Acquire).then_some(now_ms);
+        let due_ms = due_ms.into_iter().chain(self.schedule_due_ms).chain(ready_ms).min();
         let wait = due_ms.map_or(PERIOD_MAX, |at_ms| Duration::from_millis(at_ms.saturating_sub(now_ms).max(1)));
         let wait = wait.min(PERIOD_MAX);
         if self.timer.as_ref().is_none_or(|(due, _)| Instant::now() + wait < *due) {
@@ -356,10 +411,11 @@ fn recurring((id, record): (ScheduleId, ScheduleRecord)) -> Option<Recurring> {
 fn run(
     args: &DispatcherArgs,
     schedule: &Recurring,
-    due_ms: u64,
+    mut spec: JobSpec,
+    origin: JobOrigin,
     after: Option<JobId>,
 ) -> Result<(Command, RunReservation), ServiceError> {
-    let (mut spec, opener) = (schedule.spec.job.clone(), &args.opener);
+    let opener = &args.opener;
     spec.queue.after = opener.unfinished_runs_of(&schedule.spec.after, &args.jobs)?;
     spec.queue.after.extend(after.map(|job| Dependency { job, on: DependencyEnd::Any }));
     let one = [(spec.queue.namespace.clone(), 1)].into();
@@ -370,7 +426,6 @@ fn run(
     span.set_number("quipu.schedule.id", schedule.id.0);
     let traceparent = span.context().map(|context| context.to_string());
     let request = SubmitRequest { spec, traceparent, idempotency_key: None, token: None };
-    let (command, _) =
-        opener.submission(request, JobOrigin::Schedule { schedule: schedule.id, due_ms: Some(due_ms) })?;
+    let (command, _) = opener.submission(request, origin)?;
     Ok((command, (reservation, memory)))
 }

@@ -29,6 +29,7 @@ mod leasing;
 mod merging;
 mod peers;
 mod phase;
+mod pinning;
 mod recording;
 mod reducing;
 mod selecting;

@@ -7,6 +7,7 @@ use futures_util::stream::BoxStream;
 use quipu_api::detail::{ClusterView, NodeAttempt};
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::service::{ClusterService, Code, MasterChange, MasterView, NodeView, ServiceError};
+use quipu_master_access::storage_calls::WARN_AFTER;
 use quipu_master_cluster::conflicts::ConflictingMaster;
 use quipu_master_jobs::errors::store_error;
 use quipu_spec::ids::NodeId;
@@ -28,7 +29,16 @@ impl ClusterService for MasterService {
 
     fn warnings(&self) -> Vec<String> {
         let masters = self.masters.iter().flat_map(|members| members.views()).filter_map(|master| master.warning());
-        self.nodes.conflicts().iter().map(ConflictingMaster::warning).chain(masters).collect()
+        let mut warnings = Vec::from_iter(self.nodes.conflicts().iter().map(ConflictingMaster::warning).chain(masters));
+        if !self.jobs.storage_calls.awaited_for(WARN_AFTER).is_empty() {
+            // Every namespace sees this warning, so it names no path.
+            warnings.push(format!(
+                "the master has been opening tables in shared storage for over {} s: check the mounts and object \
+                 stores that its log names",
+                WARN_AFTER.as_secs()
+            ));
+        }
+        warnings
     }
 
     async fn cluster(&self) -> Result<ClusterView, ServiceError> {
