@@ -586,6 +586,19 @@ fn memoised_calls_match_the_tree_evaluator() {
 }
 
 #[test]
+fn timestamps_are_formatted_as_by_the_tree_evaluator_for_every_specifier() {
+    let block = block(100, true);
+    for letter in ('A'..='Z').chain('a'..='z') {
+        let text = format!(r#"date_format(at, "%%H %{letter} %-{letter}")"#);
+        let case = Case::new(&text, &[], &[TierChoice::Interpreter]);
+        let (choice, plan) = &case.plans[0];
+        let mut values = Values::default();
+        Engine::new(plan).evaluate(&block, None, OnError::Null, &mut values);
+        assert_same(&text, *choice, &values, &plan.evaluator().evaluate_where(&block, None, OnError::Null));
+    }
+}
+
+#[test]
 fn memoised_strings_keep_their_dictionary() {
     let case = Case::new(r#"date_format(d, "%Y")"#, &[], &[TierChoice::Interpreter]);
     let mut engine = Engine::new(&case.plans[0].1);

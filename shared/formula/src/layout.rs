@@ -10,13 +10,15 @@ use quipu_kernel::math::{Function2, PLACES_MAX};
 
 /// Maximum number of decimal places. Further digits of a float are not significant.
 const DIGITS_MAX: usize = 100;
+/// The initial capacity of a result, which most results do not exceed.
+const CAPACITY_BYTES: usize = 24;
 
 /// Replaces each `{}` in the first argument by one of the other arguments.
 pub(super) fn format(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
     let Value::Tuple(arguments) = argument else { return Err(wrong_count(info, argument)) };
     let [pattern, values @ ..] = arguments.as_slice() else { return Err(wrong_count(info, argument)) };
     let mut rest = string(info, pattern)?;
-    let mut out = String::new();
+    let mut out = String::with_capacity(CAPACITY_BYTES);
     let mut append = |text: &str| -> Result<(), ValueFailure> {
         meter.admit_bytes(out.len() + text.len())?;
         meter.charge(text.len())?;
@@ -24,12 +26,17 @@ pub(super) fn format(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Ou
         Ok(())
     };
     let mut next = 0;
-    while let Some(at) = rest.find(['{', '}']) {
+    while let Some(at) = rest.bytes().position(|byte| matches!(byte, b'{' | b'}')) {
         append(&rest[..at])?;
         rest = &rest[at..];
         if rest.starts_with("{{") || rest.starts_with("}}") {
             append(&rest[..1])?;
             rest = &rest[2..];
+            continue;
+        }
+        if let (Some(after), Some(value)) = (rest.strip_prefix("{}"), values.get(next)) {
+            append(string(info, &string_from(info, value, meter)?)?)?;
+            (rest, next) = (after, next + 1);
             continue;
         }
         let Some(end) = rest.find('}').filter(|end| *end > 0) else {
@@ -122,6 +129,9 @@ impl FormatSpecifier {
             }
         }
         let missing = self.width.saturating_sub(text.chars().count());
+        if missing == 0 {
+            return Ok(text);
+        }
         let fill = |count: usize, fill: char| std::iter::repeat_n(fill, count).collect::<String>();
         if self.zeros && is_number && self.align.is_none() {
             text.insert_str(usize::from(text.starts_with(['-', '+'])), &fill(missing, '0'));

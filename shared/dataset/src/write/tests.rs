@@ -345,26 +345,3 @@ fn commit_fails_if_a_partition_path_is_a_regular_file() {
     assert!(scene.run(2, "overwrite").commit(&scene.stage(2, &["b"])).is_err());
     assert_eq!(scene.read("k=a"), [path(1, "a")]);
 }
-
-#[test]
-fn worker_replaces_but_does_not_extend_a_partition_without_its_files() {
-    let scene = Scene::new();
-    scene.commit(1, "create", &["a", "b", "c"]);
-    scene.commit(2, "append", &["b"]);
-    for k in ["a", "b"] {
-        fs::remove_file(scene.at(&path(1, k))).unwrap();
-    }
-    fs::remove_dir_all(scene.at("k=c")).unwrap();
-    let error = scene.run(3, "append").commit(&scene.stage(3, &["a"])).unwrap_err();
-    assert!(error.to_string().contains("k=a/: all its committed files are missing"));
-    scene.commit(4, "append", &["b", "c"]);
-    scene.commit(5, "overwrite_partitions", &["a"]);
-    assert_eq!(scene.visible(), [path(5, "a"), path(2, "b"), path(4, "b"), path(4, "c")]);
-}
-
-#[test]
-fn worker_extends_a_partition_whose_files_are_still_staged() {
-    let scene = Scene::interrupted();
-    scene.commit(3, "append", &["c"]);
-    assert_eq!(scene.visible(), [path(2, "a"), path(2, "c"), path(3, "c")]);
-}

@@ -8,6 +8,7 @@ use crate::{BinaryOperation, Register, RegisterType, UnaryOperation};
 use evalexpr::{Node, Operator};
 use quipu_formula::lowering::Lowering;
 use quipu_formula::tree::{SpecialCall, special_call, unwrapped};
+use quipu_kernel::calendar::has_only_date_fields;
 use quipu_kernel::math::Function2;
 
 impl Lowerer<'_> {
@@ -30,11 +31,20 @@ impl Lowerer<'_> {
         if let Some(info) = self.formula.function(name).filter(|info| info.takes_tables) {
             return self.call_with_tables(info, nodes);
         }
+        let formats_date = self.formula.function(name).is_some_and(|info| info.name == "date_format")
+            && matches!(nodes, [_, pattern] if self.text(pattern).is_some_and(|text| has_only_date_fields(&text)));
         let mut arguments = Vec::with_capacity(nodes.len());
         for node in nodes {
             arguments.push(self.value(node)?);
         }
-        self.strictly(&arguments, |this, registers| this.function(name, registers))
+        self.strictly(&arguments, |this, registers| match *registers {
+            // Dates repeat far more often than timestamps, so the engine can memoise the call.
+            [value, pattern] if formats_date && this.ty(value) == RegisterType::Timestamp => {
+                let date = this.date_from(&[value])?;
+                this.function(name, &[date, pattern])
+            }
+            _ => this.function(name, registers),
+        })
     }
 
     /// Lowers a call whose arguments are in registers. `name` is the name as written in the formula.

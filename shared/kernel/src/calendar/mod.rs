@@ -8,7 +8,7 @@ mod tests;
 mod text;
 mod zone;
 
-pub use pattern::{DatePatternError, format, parse_date_as, parse_timestamp_as};
+pub use pattern::{DatePatternError, format, has_only_date_fields, parse_date_as, parse_timestamp_as};
 pub use text::{date_text, timestamp_text};
 pub use text::{parse_date, parse_timestamp, parse_timestamp_in, write_day, write_moment};
 pub use zone::Zone;

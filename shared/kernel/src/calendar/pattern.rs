@@ -44,16 +44,24 @@ fn check(pattern: &str) -> Result<(), DatePatternError> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(DatePatternError::TooLong);
     }
-    let mut rest = pattern;
-    while let Some((_, specifier)) = rest.split_once('%') {
-        let flags = |c: char| "_-^#:.".contains(c) || c.is_ascii_digit();
-        let mut after = specifier.trim_start_matches(flags).chars();
-        if let Some(local @ ('c' | 'r' | 'x' | 'X')) = after.next() {
-            return Err(DatePatternError::LocaleDependent(local));
-        }
-        rest = after.as_str();
+    match specifiers(pattern).find(|letter| matches!(letter, b'c' | b'r' | b'x' | b'X')) {
+        Some(letter) => Err(DatePatternError::LocaleDependent(letter.into())),
+        None => Ok(()),
     }
-    Ok(())
+}
+
+/// Returns the letter of each conversion specifier, without its flags and width.
+fn specifiers(pattern: &str) -> impl Iterator<Item = u8> {
+    let mut bytes = pattern.bytes();
+    std::iter::from_fn(move || {
+        bytes.find(|byte| *byte == b'%')?;
+        bytes.find(|byte| !matches!(byte, b'_' | b'-' | b'^' | b'#' | b':' | b'.' | b'0'..=b'9'))
+    })
+}
+
+/// Returns whether a pattern gives the same text for a timestamp and for its date.
+pub fn has_only_date_fields(pattern: &str) -> bool {
+    specifiers(pattern).all(|letter| b"%AaBbCDdeFGghjmnqtUuVWwYy".contains(&letter))
 }
 
 /// Formats a date or timestamp with a `strftime` pattern.
