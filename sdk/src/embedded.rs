@@ -4,6 +4,7 @@
 use crate::service::JobService;
 use quipu_api::service::{self as parts, Code, ServiceError};
 use quipu_calc::budget::ByteBudget;
+use quipu_calc::memory::BudgetGrowth;
 use quipu_calc::table::dataset::ScannedInput;
 use quipu_dataset::SharedStorage;
 use quipu_dataset::encode::ClientSpace;
@@ -172,6 +173,7 @@ fn worker_args(worker: &WorkerConfig, limits: &LimitsConfig, storage: SharedStor
         embedded: true,
         retirement: Retirement::default(),
         memory_bytes_max,
+        memory_growth: BudgetGrowth { slots, bytes_max: worker.wide_table_bytes_max() },
         storage,
         exchange: RunExchange::embedded(RunStore::new(worker, memory_bytes_max, false)),
         cache: ShardCache::from_config(worker),

@@ -86,8 +86,8 @@ fn lists(dir: &Path, rows: usize, len: usize) -> PathBuf {
 }
 
 /// Writes a table with the columns `a`, `b` and so on, each a single page of zeros.
-fn pages(dir: &Path, columns: u8, rows: usize) -> PathBuf {
-    let names = (b'a'..b'a' + columns).map(char::from);
+fn pages(dir: &Path, columns: usize, rows: usize) -> PathBuf {
+    let names = ('a'..='z').map(String::from).chain((26..columns).map(|index| format!("c{index}"))).take(columns);
     let fields: String = names.map(|name| format!("required int64 {name}; ")).collect();
     let properties = WriterProperties::builder()
         .set_dictionary_enabled(false)
@@ -185,6 +185,16 @@ fn long_list_values_are_written_in_bounded_memory() {
     let (peak, ran, bytes) = embedded("1", &["map", "1", text(&path), "-O", "csv"]);
     assert_eq!((ran.code, bytes), (Some(0), 4 * (2 * 6_000_000 + 1 + 5) + 9), "{}", ran.err);
     assert!(peak < EMBEDDED_BYTES_MAX, "{peak} bytes");
+}
+
+#[test]
+fn default_memory_of_an_embedded_job_grows_for_a_wide_table() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = pages(dir.path(), 100, 400_000);
+    let args = ["map", text(&path), "--limit", "1", "-O", "csv"];
+    assert!(embedded("1", &args).1.ok().starts_with("a,b,c,"));
+    let limited = crate::support::quipu().args(args).env("QUIPU_WORKER__MEMORY_BYTES_MAX", "268435456").output();
+    assert_eq!(limited.expect("runs").status.code(), Some(65));
 }
 
 #[test]

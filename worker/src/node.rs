@@ -153,6 +153,7 @@ impl WorkerNode {
             embedded: false,
             retirement: config.retirement,
             memory_bytes_max,
+            memory_growth: Default::default(),
             storage: config.storage,
             exchange: RunExchange::start(config.runs, channel, port),
             cache: config.cache,

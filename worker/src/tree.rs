@@ -18,7 +18,7 @@ use crate::message::{AgentMessage, ExecutorMessage};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use quipu_calc::budget::ByteBudget;
-use quipu_calc::memory::RunMemory;
+use quipu_calc::memory::{BudgetGrowth, RunMemory};
 use quipu_dataset::SharedStorage;
 use quipu_net::supervise::{ChildSpec, RestartIntensity, Supervisor, SupervisorArgs, SupervisorMessage, shut_down};
 use quipu_net::wire::SPARE_SLOTS;
@@ -40,6 +40,8 @@ pub struct WorkerTreeArgs {
     pub retirement: Retirement,
     /// The memory limit in bytes for all executors together (`worker.memory_bytes_max`).
     pub memory_bytes_max: u64,
+    /// How far that limit grows for a wide table.
+    pub memory_growth: BudgetGrowth,
     /// The shared storage in which tables may be opened by path.
     pub storage: SharedStorage,
     pub exchange: Arc<RunExchange>,
@@ -84,7 +86,7 @@ impl WorkerTree {
         };
 
         let budget = ByteBudget::new("worker.memory_bytes_max", args.memory_bytes_max);
-        let memory = RunMemory::new(Arc::clone(&budget));
+        let memory = RunMemory::growing(Arc::clone(&budget), args.memory_growth);
         let storage = Arc::new(args.storage);
         let mut children = Vec::with_capacity(slots + 1);
         children.push(agent_child(agent_args, Arc::clone(&agent_sender), Arc::clone(&executors)));
@@ -211,6 +213,7 @@ mod tests {
             embedded: true,
             retirement: Retirement::default(),
             memory_bytes_max: 1 << 20,
+            memory_growth: BudgetGrowth::default(),
             storage: SharedStorage::for_user(&Default::default()),
             exchange: RunExchange::embedded(crate::exchange::RunStore::new(&Default::default(), 0, false)),
             cache: None,

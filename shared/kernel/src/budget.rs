@@ -73,6 +73,10 @@ impl ByteBudget {
         self.max.store(max, Ordering::Relaxed);
     }
 
+    pub(crate) fn raise_max(&self, max: u64) {
+        self.max.fetch_max(max, Ordering::Relaxed);
+    }
+
     fn take(&self, wanted: u64) -> Result<(), OverBudget> {
         let max = self.max();
         let taken = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {

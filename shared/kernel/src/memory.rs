@@ -15,16 +15,29 @@ const OUTPUTS_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval at which an exclusive run checks whether the outputs were fetched.
 const OUTPUTS_PERIOD: Duration = Duration::from_millis(10);
 
+/// The memory that one run may need for a column: a dictionary and a page of the usual 1 MiB, and their decoded values.
+const COLUMN_BYTES: u64 = 4 << 20;
+
 /// A cache whose memory stays charged to the budget between runs. The cache is emptied when a run needs the memory.
 pub trait KeptMemory: std::fmt::Debug + Send + Sync {
     /// Releases the memory that no run is using.
     fn release(&self);
 }
 
+/// How far a budget grows for a table with many columns. By default, it does not grow.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BudgetGrowth {
+    /// The number of concurrent runs.
+    pub slots: u32,
+    /// The size beyond which the budget does not grow.
+    pub bytes_max: u64,
+}
+
 /// A memory budget that runs share, with a lock that lets one run use it exclusively.
 #[derive(Debug)]
 pub struct RunMemory {
     budget: Arc<ByteBudget>,
+    growth: BudgetGrowth,
     /// Each run holds this lock for reading. A run that needs the whole budget holds it for writing.
     runs: RwLock<()>,
     /// Caches that are emptied when the budget is full.
@@ -39,7 +52,18 @@ impl RefUnwindSafe for RunMemory {}
 impl RunMemory {
     /// Creates the shared memory of the runs that charge `budget`.
     pub fn new(budget: Arc<ByteBudget>) -> Arc<Self> {
-        Arc::new(Self { budget, runs: RwLock::default(), kept: Mutex::default() })
+        Self::growing(budget, BudgetGrowth::default())
+    }
+
+    /// Like [`Self::new`], for a budget that [`Self::fit_columns`] may raise.
+    pub fn growing(budget: Arc<ByteBudget>, growth: BudgetGrowth) -> Arc<Self> {
+        Arc::new(Self { budget, growth, runs: RwLock::default(), kept: Mutex::default() })
+    }
+
+    /// Raises the budget, as far as it may grow, to what all slots and their output need for this many columns.
+    pub fn fit_columns(&self, columns: usize) {
+        let needed = (COLUMN_BYTES * (u64::from(self.growth.slots) + 1)).saturating_mul(columns as u64);
+        self.budget.raise_max(needed.min(self.growth.bytes_max));
     }
 
     /// Returns the budget.
@@ -150,5 +174,15 @@ mod tests {
         assert_eq!(memory.resize(&mut charge, 101).expect_err("full").wanted, 11);
         memory.resize(&mut charge, 10).expect("within the budget");
         assert_eq!(memory.budget().used(), 10);
+    }
+
+    #[test]
+    fn budget_grows_with_the_widest_table_up_to_its_limit() {
+        let budget = ByteBudget::new("memory", 256 << 20);
+        let memory = RunMemory::growing(Arc::clone(&budget), BudgetGrowth { slots: 1, bytes_max: 1000 << 20 });
+        for (columns, mebibytes) in [(32, 256), (100, 800), (1, 800), (usize::MAX, 1000)] {
+            memory.fit_columns(columns);
+            assert_eq!(budget.max(), mebibytes << 20);
+        }
     }
 }

@@ -142,6 +142,7 @@ impl Actor for Executor {
 
 fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, AttemptFailure> {
     let ExecutorArgs { memory, storage, exchange, .. } = args;
+    memory.fit_columns(task.job.schema().map_or(0, |schema| schema.columns.len()));
     let (reader, stage) = (RunReader { task, exchange, storage, memory }, Stage::from_id(task.lease.job));
     if let Some(Stage::Window(level, WindowStep::Scan)) = stage {
         return windows::scan(reader, level);

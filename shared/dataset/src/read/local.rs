@@ -3,7 +3,7 @@
 use super::statistics::{ColumnStates, ColumnStatistics};
 use crate::error::DatasetError;
 use quipu_calc::budget::ByteBudget;
-use quipu_calc::memory::RunMemory;
+use quipu_calc::memory::{BudgetGrowth, RunMemory};
 use quipu_calc::reduce::ReduceError;
 use quipu_calc::table::dataset::{DatasetIndex, PartSlices, RowLocation, TableSummary, in_parallel};
 use quipu_node::config::Config;
@@ -39,7 +39,10 @@ impl LocalTable {
             slots => slots as usize,
         };
         let budget = ByteBudget::new("worker.memory_bytes_max", config.worker.memory_bytes(threads as u32, None));
-        Self { index, schema, threads, is_in_memory, memory: RunMemory::new(budget) }
+        let growth = BudgetGrowth { slots: threads as u32, bytes_max: config.worker.wide_table_bytes_max() };
+        let memory = RunMemory::growing(budget, growth);
+        memory.fit_columns(schema.columns.len());
+        Self { index, schema, threads, is_in_memory, memory }
     }
 
     /// Indexes the whole table, and returns its number of rows.
