@@ -24,9 +24,10 @@ fn is_same_directory(one: &str, other: &str) -> bool {
 }
 
 impl DatasetDir {
-    /// Records in `run` where this process sees a local dataset, and which partitions it has mounted.
+    /// Records in `run` where this process sees a local dataset with partitions, and which partitions it has mounted.
     pub(crate) fn record_placement(&self, run: &mut DatasetRun) {
         if !is_url(&self.root)
+            && run.files.iter().any(|file| !directory_of(&file.path).is_empty())
             && let Some(real) = resolved(&self.root)
         {
             run.mounts = nested_mounts(real.as_ref());
@@ -39,11 +40,10 @@ impl DatasetDir {
     /// Fails if the commit of `run`, from `old` to `new`, changes a directory that looks like a mount point without its
     /// mount: it exists, and has none of its committed files.
     ///
-    /// A user may also have deleted the files, so the directory must be a recorded mount. A cluster's worker needs no
-    /// record if the missing files stay in the manifest, because the dataset would then be incomplete in either case.
+    /// A user may also have deleted the files, so the directory must be a recorded mount.
     pub(crate) fn check_unmounted(&self, old: &Manifest, new: &Manifest, run: &DatasetRun) -> Result<(), DatasetError> {
         let recorded: HashSet<&str> = old.runs.iter().flat_map(|run| &run.mounts).map(String::as_str).collect();
-        if is_url(&self.root) || old.partition_by.is_empty() || (recorded.is_empty() && !self.is_confined()) {
+        if is_url(&self.root) || recorded.is_empty() {
             return Ok(());
         }
         let [before, after] = [old, new].map(|manifest| BTreeSet::from_iter(manifest.paths()));
@@ -55,12 +55,10 @@ impl DatasetDir {
             };
             let is_mounted = run.mounts.iter().any(|point| directory.starts_with(point));
             // `check_mounts` reports the mounts of other nodes.
-            if directory.is_empty() || is_mounted || self.is_on_nested_mount(directory) {
+            if is_mounted || self.is_on_nested_mount(directory) {
                 continue;
             }
-            let is_suspect =
-                recorded.contains(directory) || (self.is_confined() && files().any(|path| after.contains(path)));
-            if !is_suspect || !files().all(|path| self.lacks(path)) || self.lacks(directory) {
+            if !recorded.contains(directory) || !files().all(|path| self.lacks(path)) || self.lacks(directory) {
                 continue;
             }
             // Look in the order in which concurrent commits move a file: staged, published, and then replaced.
