@@ -270,8 +270,11 @@ fn job_with_retries_survives_temporary_errors_in_writing_results() {
             (view["state"] == "scheduled" && view["retries"].as_u64()? >= 1).then_some(())
         });
     }
-    let explained = cluster.output(&["job", "explain", "1"]);
-    assert!(explained.contains("retried after this error") && explained.contains("file of results"), "{explained}");
+    // The job may be running its next retry.
+    let explained = wait_for("a pause between retries", START_TIMEOUT, || {
+        Some(cluster.output(&["job", "explain", "1"])).filter(|text| text.contains("retried after this error"))
+    });
+    assert!(explained.contains("file of results"), "{explained}");
     wait_for("the end of the job without retries", START_TIMEOUT, || (show("2")["state"] == "failed").then_some(()));
     cluster.output(&["job", "cancel", "3"]);
     wait_for("the end of the cancelled job", START_TIMEOUT, || (show("3")["state"] == "cancelled").then_some(()));
