@@ -30,6 +30,7 @@ impl ClusterService for MasterService {
     fn warnings(&self) -> Vec<String> {
         let masters = self.masters.iter().flat_map(|members| members.views()).filter_map(|master| master.warning());
         let mut warnings = Vec::from_iter(self.nodes.conflicts().iter().map(ConflictingMaster::warning).chain(masters));
+        warnings.extend(self.store().failure().map(|failure| failure.to_string()));
         if !self.jobs.storage_calls.awaited_for(WARN_AFTER).is_empty() {
             // Every namespace sees this warning, so it names no path.
             warnings.push(format!(
