@@ -20,8 +20,8 @@ pub struct PageCharges {
 
 #[derive(Debug, Default)]
 struct ChargesState {
-    /// The memory charges of the pages from which the current batch of rows is decoded.
-    current: Vec<Arc<Charge>>,
+    /// The memory charges of pages that the decoders have left during the current batch of rows.
+    retired: Vec<Arc<Charge>>,
     refused: Option<OverBudget>,
 }
 
@@ -34,7 +34,7 @@ impl PageCharges {
     /// Releases the memory charges of pages that no decoder uses any more. Call this before decoding each batch of
     /// rows.
     pub fn begin(&self) {
-        self.state.lock().current.retain(|charge| Arc::strong_count(charge) > 1);
+        self.state.lock().retired.clear();
     }
 
     /// Takes the over-budget error, if the decoder was stopped for lack of memory.
@@ -42,9 +42,9 @@ impl PageCharges {
         self.state.lock().refused.take()
     }
 
-    /// Keeps a page's memory charge until [`Self::begin`] finds that no decoder uses the page.
-    pub(super) fn hold(&self, charge: Arc<Charge>) {
-        self.state.lock().current.push(charge);
+    /// Keeps `charges` until the next batch [begins](Self::begin), because they cover the values in the current one.
+    pub(super) fn retire(&self, charges: impl IntoIterator<Item = Arc<Charge>>) {
+        self.state.lock().retired.extend(charges);
     }
 
     /// Converts an over-budget error to a decoder's error, and records it for [`Self::take_refused`].

@@ -11,8 +11,8 @@ use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::KeptMemory;
 use std::any::Any;
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// Maximum number of cached pages or record batches: enough for one page per column for a few concurrent shards.
 const PARTS_KEPT_MAX: usize = 64;
@@ -38,6 +38,8 @@ pub struct KeptPages {
     parts: Mutex<VecDeque<KeptPart>>,
     /// The page headers of long column chunks, oldest first.
     headers: Mutex<VecDeque<(ChunkFacts, Arc<ChunkHeaders>)>>,
+    /// The reads in progress that other shards wait for, by the page's offset.
+    pending: Mutex<Vec<(u64, Weak<OnceLock<()>>)>>,
     is_reversed: AtomicBool,
 }
 
@@ -70,6 +72,25 @@ impl KeptPages {
         let at = parts.iter().position(|entry| entry.offset == offset)?;
         parts[at].rows_left = parts[at].rows_left.saturating_sub(rows);
         if parts[at].rows_left == 0 { parts.remove(at).map(|entry| entry.part) } else { Some(parts[at].part.clone()) }
+    }
+
+    /// Calls `read`, after the first concurrent call for the same `offset` has ended. If that one fails, the others
+    /// proceed in parallel. `read` must not wait for another shard.
+    pub(super) fn after_first_reader<T>(&self, offset: u64, read: impl Fn() -> T) -> T {
+        let mut result = None;
+        self.pending_read(offset).get_or_init(|| result = Some(read()));
+        result.unwrap_or_else(read)
+    }
+
+    fn pending_read(&self, offset: u64) -> Arc<OnceLock<()>> {
+        let mut pending = self.pending.lock();
+        pending.retain(|(_, read)| read.strong_count() > 0);
+        if let Some(read) = pending.iter().find(|(own, _)| *own == offset).and_then(|(_, read)| read.upgrade()) {
+            return read;
+        }
+        let read = Arc::default();
+        pending.push((offset, Arc::downgrade(&read)));
+        read
     }
 
     /// Returns the value that is attached to the cached page at `offset`, which is initially the default. Returns `None`
@@ -133,5 +154,32 @@ impl KeptMemory for KeptPages {
     fn release(&self) {
         self.parts.lock().clear();
         self.headers.lock().clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::{Duration, Instant};
+
+    #[test]
+    fn later_reader_waits_until_the_first_returns_or_panics() {
+        for panics in [false, true] {
+            let (kept, order) = (&KeptPages::default(), &Mutex::new(Vec::new()));
+            std::thread::scope(|scope| {
+                let first = move || {
+                    scope.spawn(|| kept.after_first_reader(4, || order.lock().push("later")));
+                    let deadline = Instant::now() + Duration::from_secs(60);
+                    while kept.pending.lock()[0].1.strong_count() < 2 {
+                        assert!(Instant::now() < deadline, "the later reader never waited");
+                        std::thread::yield_now();
+                    }
+                    kept.after_first_reader(5, || order.lock().push("other page"));
+                    assert!(!panics);
+                };
+                assert_eq!(scope.spawn(move || kept.after_first_reader(4, first)).join().is_err(), panics);
+            });
+            assert_eq!(*order.lock(), ["other page", "later"]);
+        }
     }
 }

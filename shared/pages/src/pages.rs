@@ -38,6 +38,8 @@ const KEPT_DICTIONARY_BYTES_MIN: u32 = 2 * 1024 * 1024;
 /// Pages between this size and `KEPT_BYTES_MIN` are cached only if they cross a shard's boundary, and only until they
 /// are used.
 const SPLIT_BYTES_MIN: u32 = 128 * 1024;
+/// A shard waits for another that is decompressing a shared page of at least this size, which takes about a millisecond.
+const AWAITED_BYTES_MIN: u64 = 1024 * 1024;
 /// A column chunk of a local file is read at once if it has at most this size. Otherwise each page takes two reads.
 const SMALL_CHUNK_BYTES_MAX: u64 = 32 * 1024;
 /// The same limit for a chunk with a dictionary, whose pages are not streamed, if it lies within the shard. It also
@@ -51,6 +53,8 @@ const LEVEL_BYTES: u64 = 4;
 const INT96_SAFE_DAYS: u32 = 104_000_000;
 /// Bytes of a string view.
 const VIEW_BYTES: u64 = 16;
+/// Bytes of the offset of a string in its dictionary page.
+const OFFSET_BYTES: u64 = 4;
 
 /// The bytes of a page with their memory charge, which is released when the last reference to the bytes is dropped.
 struct ChargedBytes {
@@ -126,11 +130,14 @@ pub struct CheckedPages {
     /// The offsets of the dictionary page and of the last data page, once they are read.
     dictionary_offset: Option<u64>,
     page_offset: Option<u64>,
+    /// The offset of the last page that refers to the dictionary.
+    last_indexes_offset: Option<u64>,
     values_bytes_max: u64,
     _ahead_charge: Charge,
-    /// The memory charge for the decoder's copy of the dictionary, which stays allocated until the whole chunk has been
-    /// read.
-    _dictionary_charge: Option<Arc<Charge>>,
+    /// The memory charge of the last data page, if it also covers the values that are decoded from it.
+    page_charge: Option<Arc<Charge>>,
+    /// The memory charges for the decoder's copy of the dictionary.
+    dictionary_charges: Vec<Arc<Charge>>,
 }
 
 impl CheckedPages {
@@ -164,13 +171,15 @@ impl CheckedPages {
                 .map(|page| page.uncompressed.max(page.size).into())
                 .max()
                 .unwrap_or(0),
+            last_indexes_offset: ahead.iter().rfind(|page| page.has_indexes).map(|page| page.offset),
             ahead,
             deferred: None,
             has_large_dictionary: false,
             dictionary_offset: None,
             page_offset: None,
             _ahead_charge: ahead_charge,
-            _dictionary_charge: None,
+            page_charge: None,
+            dictionary_charges: Vec::new(),
         })
     }
 
@@ -195,8 +204,9 @@ impl CheckedPages {
 
     /// Shares the pages with another reader of the same rows of the column, if `latest` is given. Only these
     /// two readers may use that cache.
-    pub fn sharing(self, latest: Option<Arc<KeptPages>>) -> Self {
-        Self { latest, ..self }
+    pub fn sharing(mut self, latest: Option<Arc<KeptPages>>) -> Self {
+        self.latest = latest;
+        self
     }
 
     /// Returns the number of rows in the next page of a flat column: `Some(None)` for a dictionary, and `None` at the
@@ -230,31 +240,102 @@ impl CheckedPages {
         self.charges.kept.derived(self.dictionary_offset?)
     }
 
-    /// Returns a page, and keeps its memory charged to the budget for as long as a decoder uses it.
-    fn decode(&mut self, facts: PageFacts) -> Result<Page> {
-        let read = || self.read(facts).inspect(|(_, charge)| self.charges.hold(Arc::clone(charge)));
-        let (page, charge) = self.latest.as_ref().map_or_else(read, |latest| latest.latest_or_read(facts, read))?;
-        if facts.is_data {
-            self.page_offset = Some(facts.offset);
-        } else {
-            self.dictionary_offset = Some(facts.offset);
-            self._dictionary_charge = Some(charge);
+    /// Reads the dictionary page if it was skipped. A caller that copies it must call [`Self::charge_dictionary_copy`].
+    pub(super) fn take_dictionary(&mut self) -> Result<Option<Page>> {
+        self.deferred.take().map(|facts| self.decode(facts)).transpose()
+    }
+
+    /// Charges the decoded values of a dictionary of `count` entries.
+    pub(super) fn charge_dictionary_copy(&mut self, count: u64) -> Result<()> {
+        let bytes = count.saturating_mul(self.value_bytes - self.offset_bytes());
+        self.dictionary_charges.push(Arc::new(self.charges.granted(self.charges.memory.charge(bytes))?));
+        Ok(())
+    }
+
+    /// Returns the bytes per entry that are charged with a dictionary page, because every decoder locates its strings.
+    fn offset_bytes(&self) -> u64 {
+        if self.physical_type == Type::BYTE_ARRAY { OFFSET_BYTES } else { 0 }
+    }
+
+    /// Returns whether any remaining page refers to the dictionary.
+    pub(super) fn has_indexes_ahead(&self) -> bool {
+        self.ahead.front().is_some_and(|page| Some(page.offset) <= self.last_indexes_offset)
+    }
+
+    /// Releases the charges of a dictionary that the decoder has dropped. The current batch may still refer to strings.
+    pub(super) fn release_dictionary(&mut self) {
+        let charges = std::mem::take(&mut self.dictionary_charges);
+        if self.has_byte_arrays() {
+            self.charges.retire(charges);
+        }
+    }
+
+    fn has_byte_arrays(&self) -> bool {
+        matches!(self.physical_type, Type::BYTE_ARRAY | Type::FIXED_LEN_BYTE_ARRAY)
+    }
+
+    /// Like [`Self::decode`], for the decoders of the `parquet` crate, which decode a dictionary in full.
+    fn decode_for_copy(&mut self, facts: PageFacts) -> Result<Page> {
+        let page = self.decode(facts)?;
+        if !facts.is_data {
+            self.charge_dictionary_copy(facts.values.into())?;
         }
         Ok(page)
     }
 
-    /// Returns the page from the cache, or else reads and checks it.
+    /// Returns a page, which is charged for as long as its buffer lives. The charge outlives the buffer if it also
+    /// covers copied strings or nested values. Flat numbers are charged with their batch.
+    fn decode(&mut self, facts: PageFacts) -> Result<Page> {
+        let read = || self.read(facts);
+        let (page, charge) = self.latest.as_ref().map_or_else(read, |latest| latest.latest_or_read(facts, read))?;
+        if facts.is_data {
+            self.page_offset = Some(facts.offset);
+            if self.has_byte_arrays() || self.levels[0] > 0 {
+                self.charges.retire(self.page_charge.replace(charge));
+            }
+        } else {
+            self.dictionary_offset = Some(facts.offset);
+            if self.has_byte_arrays() {
+                self.dictionary_charges.push(charge);
+            }
+        }
+        Ok(page)
+    }
+
+    /// Returns the page from the cache, or else reads it, and caches it if other shards need it.
     fn read(&self, facts: PageFacts) -> Result<ChargedPage> {
-        let charges = &self.charges;
+        let kept = &self.charges.kept;
         let split = self.split.iter().find(|(offset, ..)| *offset == facts.offset);
         let (_, own_rows, other_rows) = split.copied().unwrap_or_default();
-        if let Some(Decoded::Page(page, charge)) = charges.kept.claim(facts.offset, own_rows) {
-            return Ok((page, charge));
-        }
         let bytes = u64::from(facts.uncompressed);
-        // A dictionary page is decoded in full, so also charge the memory of all its decoded values.
-        let decoded = if facts.is_data { 0 } else { u64::from(facts.values).saturating_mul(self.value_bytes) };
-        let taken = bytes.saturating_add(decoded);
+        // A small uncompressed page is as fast to read again, and one that is not from a file may keep the whole input
+        // of a shard in memory.
+        let is_large = bytes >= KEPT_BYTES_MIN || (!facts.is_data && self.has_large_dictionary);
+        let is_worth_keeping = u64::from(facts.size) < bytes || (is_large && self.file().is_some());
+        let other_rows = if self.is_sparse { 0 } else { other_rows };
+        let rows_left = if self.is_shared && is_large { u64::MAX } else { other_rows };
+        let is_kept = rows_left > 0 && is_worth_keeping;
+        let read = || {
+            if let Some(Decoded::Page(page, charge)) = kept.claim(facts.offset, own_rows) {
+                return Ok((page, charge));
+            }
+            let (page, charge) = self.read_from_source(facts)?;
+            // A neighbour may have decoded and cached the same page meanwhile, and will not claim it.
+            if is_kept && kept.claim(facts.offset, own_rows).is_none() {
+                kept.keep_for(facts.offset, Decoded::Page(page.clone(), Arc::clone(&charge)), rows_left);
+            }
+            Ok((page, charge))
+        };
+        // Waiting cannot deadlock, because a charge that does not fit fails at once.
+        if is_kept && bytes >= AWAITED_BYTES_MIN { kept.after_first_reader(facts.offset, read) } else { read() }
+    }
+
+    /// Charges, reads, decompresses and checks a page.
+    fn read_from_source(&self, facts: PageFacts) -> Result<ChargedPage> {
+        let charges = &self.charges;
+        let bytes = u64::from(facts.uncompressed);
+        let offsets = if facts.is_data { 0 } else { u64::from(facts.values) * self.offset_bytes() };
+        let taken = bytes.saturating_add(offsets);
         let mut charge = charges.granted(charges.memory.charge(taken.saturating_add(facts.size.into())))?;
         let mut page = match self.read_incompressible(facts) {
             Some(page) => page,
@@ -262,22 +343,11 @@ impl CheckedPages {
         };
         // Charge the larger of the declared and the actual length, because the declared size of an uncompressed page is
         // never verified.
-        charge.shrink_to(decoded.saturating_add(bytes.max(page.buffer().len() as u64)));
+        charge.shrink_to(offsets.saturating_add(bytes.max(page.buffer().len() as u64)));
         let expanded = self.check(&page)?.saturating_add(self.wrap_deltas(&mut page)?);
         charges.granted(charges.memory.grow(&mut charge, expanded))?;
         let charge = Arc::new(charge);
-        let page = with_charge(page, &charge);
-        // A small uncompressed page is as fast to read again, and one that is not from a file may keep the whole input
-        // of a shard in memory.
-        let is_large = bytes >= KEPT_BYTES_MIN || (!facts.is_data && self.has_large_dictionary);
-        let is_worth_keeping = u64::from(facts.size) < bytes || (is_large && self.file().is_some());
-        let other_rows = if self.is_sparse { 0 } else { other_rows };
-        let rows_left = if self.is_shared && is_large { u64::MAX } else { other_rows };
-        // A neighbour may have decoded and cached the same page meanwhile, and will not claim it.
-        if rows_left > 0 && is_worth_keeping && charges.kept.claim(facts.offset, own_rows).is_none() {
-            charges.kept.keep_for(facts.offset, Decoded::Page(page.clone(), Arc::clone(&charge)), rows_left);
-        }
-        Ok((page, charge))
+        Ok((with_charge(page, &charge), charge))
     }
 
     pub(super) fn is_in_memory(&self) -> bool {
@@ -488,6 +558,13 @@ fn check_values(encoding: Encoding, mut values: Bytes, page_values: u32) -> Resu
     if fits { Ok(()) } else { Err(general("a page says more values of its encoding than it has")) }
 }
 
+impl Drop for CheckedPages {
+    fn drop(&mut self) {
+        self.charges.retire(self.page_charge.take());
+        self.release_dictionary();
+    }
+}
+
 impl Iterator for CheckedPages {
     type Item = Result<Page>;
 
@@ -498,7 +575,7 @@ impl Iterator for CheckedPages {
 
 impl PageReader for CheckedPages {
     fn get_next_page(&mut self) -> Result<Option<Page>> {
-        self.ahead.pop_front().map(|facts| self.decode(facts)).transpose()
+        self.ahead.pop_front().map(|facts| self.decode_for_copy(facts)).transpose()
     }
 
     fn peek_next_page(&mut self) -> Result<Option<PageMetadata>> {
@@ -525,6 +602,6 @@ impl PageReader for CheckedPages {
     }
 
     fn take_deferred_dictionary(&mut self) -> Result<Option<Page>> {
-        self.deferred.take().map(|facts| self.decode(facts)).transpose()
+        self.deferred.take().map(|facts| self.decode_for_copy(facts)).transpose()
     }
 }

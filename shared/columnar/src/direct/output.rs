@@ -60,6 +60,8 @@ impl OutputColumn {
         self.nulls.clear();
         let mut out = DecodedCells { values: &mut self.values, nulls: &mut self.nulls, too_long: Vec::new() };
         self.pages.guarded(|pages| pages.read_rows(rows, offsets, &mut out))?;
+        // A dictionary that the page decoder has dropped is no longer charged.
+        self.dictionary.take_if(|(known, _)| Arc::strong_count(known) == 1);
         let nulls = out.spread().then(|| NullBuffer::new(!&packed(&self.nulls)));
         self.array(rows, nulls).map_err(|error| invalid(TableFormat::Parquet, error))
     }

@@ -222,12 +222,20 @@ impl ChunkReader {
         Ok(())
     }
 
-    /// Reads the dictionary if the current page refers to it. Converts its strings, unless few rows are picked.
+    /// Reads the dictionary if the current page refers to it. Converts its strings, unless few rows are picked. Frees
+    /// it after the last page that refers to it.
     fn load_dictionary(&mut self, has_few_picks: bool, scratch: &mut PageBuffers) -> Result<()> {
-        let Some(DataPage { values: PageValues::Indexes(_), .. }) = self.page else { return Ok(()) };
-        if let Some(page) = self.pages.take_deferred_dictionary()? {
+        let Some(DataPage { values: PageValues::Indexes(_), .. }) = self.page else {
+            if !matches!(self.dictionary, Dictionary::None) && !self.pages.has_indexes_ahead() {
+                self.dictionary = Dictionary::None;
+                self.pages.release_dictionary();
+            }
+            return Ok(());
+        };
+        if let Some(page) = self.pages.take_dictionary()? {
             self.dictionary = self.dictionary_of(page, has_few_picks, scratch)?;
         } else if let (Dictionary::Stored(stored), false) = (&self.dictionary, has_few_picks) {
+            let stored = Arc::clone(stored);
             self.dictionary = self.converted_texts(&stored.bytes, stored.count(), scratch)?;
         }
         Ok(())
@@ -250,7 +258,7 @@ impl ChunkReader {
         Some(DataPage { levels, values: PageValues::Streamed(literals) })
     }
 
-    fn dictionary_of(&self, page: Page, has_few_picks: bool, scratch: &mut PageBuffers) -> Result<Dictionary> {
+    fn dictionary_of(&mut self, page: Page, has_few_picks: bool, scratch: &mut PageBuffers) -> Result<Dictionary> {
         if !page.is_dictionary_page() || !matches!(page.encoding(), Encoding::PLAIN | Encoding::PLAIN_DICTIONARY) {
             return Err(Damaged.into());
         }
@@ -275,7 +283,8 @@ impl ChunkReader {
         self.converted_texts(bytes, count, scratch)
     }
 
-    fn converted_texts(&self, bytes: &[u8], count: usize, scratch: &mut PageBuffers) -> Result<Dictionary> {
+    fn converted_texts(&mut self, bytes: &[u8], count: usize, scratch: &mut PageBuffers) -> Result<Dictionary> {
+        self.pages.charge_dictionary_copy(count as u64)?;
         let (mut list, mut too_long, mut rest) = (TextList::with_capacity(count, bytes.len()), HashMap::new(), bytes);
         while list.len() < count {
             let first = list.len();
@@ -422,7 +431,8 @@ impl ChunkReader {
             return Ok(false);
         }
         if self.pages.next_rows() == Some(None) {
-            let page = self.pages.get_next_page()?.ok_or(Damaged)?;
+            self.pages.skip_next_page()?;
+            let page = self.pages.take_dictionary()?.ok_or(Damaged)?;
             self.dictionary = SCRATCH.with_borrow_mut(|scratch| self.dictionary_of(page, false, scratch))?;
         }
         Ok(match &self.dictionary {
