@@ -1,5 +1,6 @@
 //! Reads the rows of a columnar table. Each shard decodes the blocks that it needs directly from the file.
 
+use super::cutoff::Cutoffs;
 use super::keyed::KeyedRows;
 use super::nulls::{NullValue, filled_batch};
 use super::output::ShardText;
@@ -31,6 +32,7 @@ pub(crate) struct OpenFile {
     kept: Arc<KeptPages>,
     /// The files that are currently open, if the table is a dataset of several files.
     parts: Arc<OpenParts>,
+    pub(super) cutoffs: Cutoffs,
 }
 
 impl OpenFile {

@@ -5,6 +5,7 @@ mod call_finder;
 mod columnar;
 mod compile;
 mod copying;
+mod cutoff;
 mod draws;
 mod duplicates;
 mod edits;

@@ -433,7 +433,7 @@ impl<'a> Shard<'a> {
             task,
             spec: &prepared.spec,
             filter: prepared.filter.as_ref(),
-            threshold: Threshold::for_job(prepared, task.memory),
+            threshold: Threshold::for_job(prepared, task.input, task.memory),
             duplicates: DuplicateSearch::for_job(prepared, task.memory),
             fill: BlockFill::new(prepared),
             formulas: FormulaRun::new(

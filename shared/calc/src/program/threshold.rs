@@ -2,12 +2,14 @@
 //! other columns are read or rendered.
 //!
 //! The threshold is the `limit`-th smallest sort key so far. It is applied after the formulas, so it does not change
-//! which rows fail. It depends only on the shard's own rows, so all attempts at a shard have the same output.
+//! which rows fail. It depends only on the shard's own rows and on the file's [cutoff](super::cutoff), so all
+//! attempts at a shard have the same output.
 
-use super::JobProgram;
+use super::cutoff::CutoffSearch;
 use super::key_encoding::{KeyEncoder, numeric_keys};
 use super::run::{Rows, narrow};
 use super::sort_keys::sort_column;
+use super::{JobProgram, ProgramInput};
 use crate::error::{RunError, StepError};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
@@ -45,6 +47,9 @@ pub(super) struct Threshold<'a> {
     best: Vec<RankedKey>,
     /// The current threshold. A later row is kept only if its key is smaller.
     bound: Option<RankedKey>,
+    /// No row with a greater rank is within the limit.
+    cutoff: f64,
+    search: Option<CutoffSearch<'a>>,
     offsets: Vec<u32>,
     charge: Charge,
     memory: &'a RunMemory,
@@ -77,7 +82,7 @@ impl JobProgram {
 impl<'a> Threshold<'a> {
     /// Creates the threshold, or returns `None` unless the job's rows are sorted and have a small enough limit. Also
     /// returns `None` for an invalid sort key, which the sort reports later.
-    pub(super) fn for_job(job: &'a JobProgram, memory: &'a RunMemory) -> Option<Self> {
+    pub(super) fn for_job(job: &'a JobProgram, input: &'a ProgramInput, memory: &'a RunMemory) -> Option<Self> {
         let (limit, output) = job.threshold_rows().zip(job.output.as_ref())?;
         let (fields, stringified) = (output.schema().fields(), job.stringified_columns());
         let names = Vec::from_iter(fields.iter().map(|field| field.name().as_str()));
@@ -89,7 +94,21 @@ impl<'a> Threshold<'a> {
         }
         let types = keys.iter().map(|key| (fields[key.column].data_type().clone(), key.descending));
         let (encoder, charge) = (KeyEncoder::new(types.collect()).ok()?, memory.charge(0).ok()?);
-        Some(Self { output, keys, encoder, limit, best: Vec::new(), bound: None, offsets: Vec::new(), charge, memory })
+        let first = keys.first().filter(|key| !key.is_stringified);
+        let search = first.and_then(|key| CutoffSearch::new(job, input, output.input_of(key.column)?, key.descending));
+        Some(Self {
+            output,
+            keys,
+            encoder,
+            limit,
+            best: Vec::new(),
+            bound: None,
+            cutoff: f64::INFINITY,
+            search,
+            offsets: Vec::new(),
+            charge,
+            memory,
+        })
     }
 
     /// Removes the rows beyond the threshold from `block` and `values`, which hold the source's rows at `offsets`.
@@ -131,6 +150,9 @@ impl<'a> Threshold<'a> {
     ) -> Result<Vec<u32>, StepError> {
         let first = read(&self.keys[0])?;
         let ranks = ranks(&first, self.keys[0].descending);
+        if let Some(search) = &mut self.search {
+            self.cutoff = self.cutoff.min(search.cutoff(&ranks)?);
+        }
         let rows = UInt32Array::from(self.candidates(&ranks, states));
         if rows.is_empty() {
             return Ok(Vec::new());
@@ -159,7 +181,8 @@ impl<'a> Threshold<'a> {
     /// Returns the output rows that may pass, judging by their ranks alone.
     fn candidates(&self, ranks: &[f64], states: &[RowState]) -> Vec<u32> {
         const LANES: usize = 64;
-        let (bound, mut rows) = (self.bound.as_ref().map_or(f64::INFINITY, |(_, rank)| *rank), Vec::new());
+        let (bound, mut rows) =
+            (self.bound.as_ref().map_or(self.cutoff, |(_, rank)| rank.min(self.cutoff)), Vec::new());
         for (chunk, first) in ranks.chunks(LANES).zip((0..).step_by(LANES)) {
             // Unlike `any`, this loop is vectorised.
             if chunk.iter().filter(|rank| **rank <= bound).count() > 0 {

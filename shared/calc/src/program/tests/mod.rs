@@ -1,5 +1,6 @@
 //! Tests of shards with unexpectedly long rows under a small memory budget.
 
+mod cutoffs;
 mod digests;
 mod loops;
 #[cfg(feature = "wasm")]
