@@ -1,11 +1,16 @@
 //! The part of a scan that is the same for all files of a shard.
 
-use crate::{Decode, RowPredicate, RowsRequest};
+use crate::{Decode, RowPredicate, RowsRequest, null_bytes};
 use arrow_schema::{FieldRef, Schema};
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use quipu_table_base::TableError;
+use std::ops::Range;
 use std::sync::Arc;
+
+/// Maximum size of a null in a nested column whose rows may be skipped. The nulls that replace those rows are not fully
+/// charged to the memory budget, and in a list of fixed size they are as large as values.
+const NESTED_NULL_BYTES_MAX: u64 = 1024;
 
 /// A [`RowsRequest`], resolved against the table's schema.
 pub(crate) struct ScanPlan {
@@ -17,6 +22,8 @@ pub(crate) struct ScanPlan {
     pub(crate) inputs: Vec<(usize, TableColumn)>,
     pub(crate) decode: Decode,
     pub(crate) whole_blocks: bool,
+    /// The rows of the shard.
+    pub(super) rows: Range<u64>,
     pub(super) predicates: Vec<Arc<dyn RowPredicate>>,
     pub(crate) memory: Arc<RunMemory>,
 }
@@ -55,15 +62,16 @@ impl ScanPlan {
         if has_outputs {
             request.kept.iter().flatten().for_each(|index| columns[slot_of(index)].is_output = true);
         }
-        // The Arrow reader cannot skip the pages of a nested column.
-        let is_flat = columns.iter().all(|column| !column.field.data_type().is_nested());
+        let mut nested = columns.iter().map(|column| column.field.data_type()).filter(|ty| ty.is_nested());
+        let may_skip = nested.all(|ty| null_bytes(ty) <= NESTED_NULL_BYTES_MAX);
         Ok(Self {
             format: schema.format,
             columns,
             inputs: request.wanted.iter().map(|index| (slot_of(index), schema.columns[*index].clone())).collect(),
             decode: request.decode,
             whole_blocks: request.whole_blocks,
-            predicates: if is_flat { request.predicates.to_vec() } else { Vec::new() },
+            rows: request.rows.clone(),
+            predicates: if may_skip { request.predicates.to_vec() } else { Vec::new() },
             memory: Arc::clone(memory),
         })
     }

@@ -4,7 +4,7 @@ use super::arrow_rows::ArrowRows;
 use super::coded::CodedColumn;
 use super::plan::{PlannedColumn, ScanPlan};
 use crate::direct::{DirectColumn, OutputColumn};
-use crate::statistics::excluded_rows;
+use crate::statistics::{ScannedRows, excluded_rows};
 use crate::{ColumnOrigin, FileSlice, default_type};
 use arrow_schema::{DataType, Schema, TimeUnit};
 use quipu_pages::PageCharges;
@@ -48,8 +48,13 @@ pub(super) struct ColumnSources {
 impl ColumnSources {
     /// Creates the decoders. `types` has the types in which the file's columns are decoded. Unless `may_defer` is set,
     /// every column is decoded into an array.
-    pub(super) fn new(plan: &ScanPlan, slice: &FileSlice, types: &Schema, may_defer: bool) -> Result<Self, TableError> {
-        let gaps = gaps(plan, slice);
+    pub(super) fn new(
+        plan: &ScanPlan,
+        (slice, first_row): (&FileSlice, u64),
+        types: &Schema,
+        may_defer: bool,
+    ) -> Result<Self, TableError> {
+        let gaps = gaps(plan, slice, first_row);
         let charges = PageCharges::new(Arc::clone(&plan.memory), Arc::clone(&slice.kept), BLOCK_ROWS);
         let defers_outputs = may_defer && plan.decode.is_deferred();
         let mut latest = vec![None; plan.columns.len()];
@@ -132,17 +137,22 @@ impl ColumnSources {
     }
 }
 
-fn gaps(plan: &ScanPlan, slice: &FileSlice) -> Arc<[Range<u64>]> {
+fn gaps(plan: &ScanPlan, slice: &FileSlice, first_row: u64) -> Arc<[Range<u64>]> {
     let Some(file) = slice.file.parquet() else { return Arc::default() };
+    let is_nested = |column: &PlannedColumn| column.field.data_type().is_nested();
     // Statistics describe a column only if formulas read it in the file's own type.
     let origin_of = |index: usize| {
         let slot = plan.columns.binary_search_by_key(&index, |column| column.index).ok()?;
         Some(&slice.origins[slot]).filter(|origin| match origin {
+            _ if is_nested(&plan.columns[slot]) => false,
             ColumnOrigin::Stored(stored) => keeps_values(&plan.columns[slot], file.types().field(*stored).data_type()),
             ColumnOrigin::Constant(_) => true,
         })
     };
-    excluded_rows(file, &slice.rows, &plan.predicates, &origin_of).into()
+    // The Arrow reader cannot skip the pages of a nested column.
+    let whole_groups = plan.columns.iter().any(is_nested);
+    let scanned = ScannedRows { rows: slice.rows.clone(), first_row, shard: plan.rows.clone(), whole_groups };
+    excluded_rows(file, &scanned, &plan.predicates, &origin_of).into()
 }
 
 /// Returns whether formulas see the same values in a column of the type `stored` as after its conversion to the table's

@@ -255,3 +255,56 @@ fn small_chunks_are_read_together_before_the_first_block() {
     });
     assert!(own == expected);
 }
+
+/// A predicate on the first column, given by the bounds that it excludes.
+#[derive(Debug)]
+struct Excludes(fn(&ColumnBounds) -> bool);
+
+impl RowPredicate for Excludes {
+    fn columns(&self) -> &[usize] {
+        &[0]
+    }
+
+    fn excludes(&self, bounds: &[ColumnBounds]) -> bool {
+        self.0(&bounds[0])
+    }
+
+    fn uses_null_counts(&self) -> bool {
+        true
+    }
+}
+
+/// Reads `copies` of a table with row groups of 5,000 rows. Returns the blocks that are not pruned, by their numbers.
+fn unpruned(table: &RecordBatch, copies: usize, predicate: Excludes) -> (Vec<u64>, Vec<RecordBatch>) {
+    let bytes = written(table, writer_settings(5_000).remove(1));
+    let files = Vec::from_iter((0..copies).map(|_| Ok(slice(&bytes, table.num_columns()))));
+    let (rows, predicates) = (0..(copies * table.num_rows()) as u64, &[Arc::new(predicate) as _]);
+    let request =
+        RowsRequest { wanted: &[0], decode: Decode::AllTyped, kept: None, whole_blocks: true, rows, predicates };
+    let memory = RunMemory::new(ByteBudget::new("none", u64::MAX));
+    let mut reader =
+        ColumnarReader::from_files(Box::new(files.into_iter()), &schema(&bytes), request, &memory).unwrap();
+    let (mut block, mut kept) = (Block::default(), Vec::new());
+    while let Some(batch) = reader.next_block(&mut block).unwrap() {
+        kept.extend((!reader.is_pruned()).then_some((block.first_row / quipu_spec::BLOCK_ROWS, batch)));
+    }
+    kept.into_iter().unzip()
+}
+
+#[test]
+fn null_counts_prune_only_whole_blocks() {
+    let ints: ArrayRef = Arc::new(Int64Array::from_iter((0..19_000).map(|row| (row != 7_000).then_some(row))));
+    let is_null = Excludes(|bounds| matches!(bounds, ColumnBounds::NotNull(_)));
+    let (blocks, batches) = unpruned(&RecordBatch::try_from_iter([("c", ints)]).unwrap(), 2, is_null);
+    assert_eq!(blocks, [1, 2, 4, 5, 6, 7]);
+    assert_eq!(batches.iter().map(|batch| batch.column(0).null_count()).sum::<usize>(), 2);
+}
+
+#[test]
+fn nested_column_is_pruned_by_row_groups() {
+    let table = table(19_000).project(&[0, 12]).unwrap();
+    let has_id = Excludes(|bounds| !matches!(bounds, ColumnBounds::Between([Scalar::Int(5_000), _])));
+    let (blocks, batches) = unpruned(&table, 1, has_id);
+    assert_eq!(blocks, [1, 2]);
+    assert_eq!(batches[0].slice(904, 3_192).columns(), table.slice(5_000, 3_192).columns());
+}
