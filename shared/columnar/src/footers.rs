@@ -190,12 +190,6 @@ impl Footer {
         })
     }
 
-    /// Returns the name and version of the program that wrote the file.
-    pub(super) fn writer(&self) -> Option<&str> {
-        let metadata = self.empty.as_ref().map_or_else(|| self.metadata(), |empty| empty.metadata());
-        metadata.ok()?.file_metadata().created_by()
-    }
-
     /// Returns the bounds and the null count of a column chunk, without decoding the whole footer.
     pub(super) fn statistics(&self, group: usize, leaf: usize) -> Option<Statistics> {
         let Some(empty) = &self.empty else {

@@ -59,7 +59,7 @@ impl ColumnarFile {
         let plan = ScanPlan::new(schema, &types, &request, memory)?;
         let origins = request.columns(schema).into_iter().map(ColumnOrigin::Stored).collect();
         let slice = FileSlice { file: self.clone(), rows, origins, kept: Arc::clone(kept), check: None };
-        let scan = FileScan::new(&plan, slice, request.rows.start, Arc::new(types))?;
+        let scan = FileScan::new(&plan, slice, Arc::new(types))?;
         ColumnarReader::new(plan, request.rows, vec![scan], Box::new(std::iter::empty()))
     }
 }
@@ -201,7 +201,7 @@ impl ColumnarReader {
         let mut next = if self.plan.columns.is_empty() { end } else { start };
         let (mut open, mut bytes) = (self.scans.pop(), 0);
         while next < end && (self.plan.whole_blocks || bytes < ROW_BYTES_AT_ONCE) {
-            let mut scan = open.take().map_or_else(|| self.open_next(next), Ok)?;
+            let mut scan = open.take().map_or_else(|| self.open_next(), Ok)?;
             scan.advance(&self.plan, (end - next) as usize)?;
             next += scan.segment_len() as u64;
             let is_finished = scan.is_finished();
@@ -215,10 +215,10 @@ impl ColumnarReader {
         Ok(())
     }
 
-    fn open_next(&mut self, first_row: u64) -> Result<FileScan, TableError> {
+    fn open_next(&mut self) -> Result<FileScan, TableError> {
         let slice = self.files.next().ok_or_else(|| TableError::Parts("the files have too few rows".into()))??;
         let types = Arc::clone(slice.file.types());
-        FileScan::new(&self.plan, slice, first_row, types)
+        FileScan::new(&self.plan, slice, types)
     }
 
     /// Fills the columns of `block` that cannot be deferred.

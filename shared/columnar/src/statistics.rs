@@ -10,7 +10,6 @@ use parquet::file::page_index::column_index::{ColumnIndexMetaData, PrimitiveColu
 use parquet::file::page_index::index_reader::{decode_column_index, decode_offset_index};
 use parquet::file::statistics::{Statistics, ValueStatistics};
 use quipu_pages::check_structure;
-use quipu_spec::BLOCK_ROWS;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{Scalar, TableFormat};
 use std::fmt::Debug;
@@ -28,12 +27,6 @@ pub trait RowPredicate: Debug + Send + Sync {
     /// Returns whether no row within `bounds`, which has an entry for each of the [`Self::columns`], satisfies the
     /// condition.
     fn excludes(&self, bounds: &[ColumnBounds]) -> bool;
-
-    /// Returns whether rows may be skipped even if nulls satisfy the condition. The caller must then drop every
-    /// [pruned](crate::ColumnarReader::is_pruned) block, and must not treat invalid cells as nulls.
-    fn uses_null_counts(&self) -> bool {
-        false
-    }
 }
 
 /// What is known about a column's values in some rows.
@@ -45,71 +38,27 @@ pub enum ColumnBounds {
     Null,
     /// Each row is null, NaN, or between these two values, inclusive.
     Between([Scalar; 2]),
-    /// Like `Between`, but no row is null.
-    NotNull([Scalar; 2]),
-}
-
-/// The rows that a shard reads from a file.
-pub(super) struct ScannedRows {
-    /// The rows, counted within the file.
-    pub(super) rows: Range<u64>,
-    /// The table's number of the first of `rows`.
-    pub(super) first_row: u64,
-    /// All rows of the shard, counted within the table.
-    pub(super) shard: Range<u64>,
-    /// Whether only whole row groups can be skipped.
-    pub(super) whole_groups: bool,
-}
-
-impl ScannedRows {
-    /// Shrinks `gap`, which overlaps the rows, to the shard's blocks that lie entirely within it.
-    fn whole_blocks(&self, gap: &Range<u64>) -> Option<Range<u64>> {
-        let in_table = |row: u64| row.clamp(self.rows.start, self.rows.end) - self.rows.start + self.first_row;
-        let (start, end) = (in_table(gap.start), in_table(gap.end));
-        // Keep the rows beyond the shard in the gap, so that it still covers their row groups.
-        let start = if start == self.shard.start {
-            gap.start
-        } else {
-            self.rows.start + (start.next_multiple_of(BLOCK_ROWS) - self.first_row)
-        };
-        let end = if end == self.shard.end {
-            gap.end
-        } else {
-            self.rows.start + (end - end % BLOCK_ROWS).checked_sub(self.first_row)?
-        };
-        Some(start..end)
-    }
 }
 
 /// Returns the ascending ranges of `file` in which no row satisfies all `predicates`. Only the row groups that overlap
-/// `scanned` are examined. `origin_of` locates a column of the table in the file.
+/// `rows` are examined, and their pages unless `whole_groups` is set.
+/// `origin_of` locates a column of the table in the file.
 pub(super) fn excluded_rows<'o>(
     file: &ParquetFile,
-    scanned: &ScannedRows,
+    rows: &Range<u64>,
+    whole_groups: bool,
     predicates: &[Arc<dyn RowPredicate>],
     origin_of: &dyn Fn(usize) -> Option<&'o ColumnOrigin>,
 ) -> Vec<Range<u64>> {
-    let tests = predicates.iter().filter_map(|own| FilePredicate::new(&**own, file, origin_of));
-    let (null_tests, tests): (Vec<_>, Vec<_>) = tests.partition(|test| test.accepts_skipped);
-    let (mut gaps, mut null_gaps) = (Vec::new(), Vec::new());
-    for group in file.groups_of(&scanned.rows) {
-        let excludes = |test: &FilePredicate<'_>| test.predicate.excludes(&test.group_bounds(group));
-        if tests.iter().any(excludes) {
+    let tests = Vec::from_iter(predicates.iter().filter_map(|own| FilePredicate::new(&**own, file, origin_of)));
+    let mut gaps = Vec::new();
+    for group in file.groups_of(rows) {
+        if tests.iter().any(|test| test.predicate.excludes(&test.group_bounds(group))) {
             gaps.push(file.rows_of_group(group));
-        } else if !scanned.whole_groups {
+        } else if !whole_groups {
             tests.iter().for_each(|test| test.exclude_pages(group, &mut gaps));
-            if null_tests.iter().any(excludes) {
-                null_gaps.push(file.rows_of_group(group));
-            }
         }
     }
-    // These rows would satisfy their predicate once they are read as nulls, so they must not share a block with others.
-    gaps.extend(merged(null_gaps).iter().filter_map(|gap| scanned.whole_blocks(gap)));
-    merged(gaps)
-}
-
-/// Sorts ranges, and joins those that touch.
-fn merged(mut gaps: Vec<Range<u64>>) -> Vec<Range<u64>> {
     gaps.retain(|gap| !gap.is_empty());
     gaps.sort_unstable_by_key(|gap| gap.start);
     gaps.dedup_by(|next, last| {
@@ -133,14 +82,12 @@ struct FilePredicate<'p> {
     file: &'p ParquetFile,
     /// The bounds of each column in a skipped row.
     skipped: Vec<ColumnBounds>,
-    /// Whether a skipped row, whose stored columns are read as nulls, could satisfy the predicate.
-    accepts_skipped: bool,
     /// Each column that has statistics: its position in the predicate, its Parquet leaf, and its type.
     stored: Vec<(usize, usize, &'p DataType)>,
 }
 
 impl<'p> FilePredicate<'p> {
-    /// Returns `None` if the predicate cannot be used to skip rows of this file.
+    /// Returns `None` if a skipped row, whose stored columns are read as nulls, could satisfy the predicate.
     fn new<'o>(
         predicate: &'p dyn RowPredicate,
         file: &'p ParquetFile,
@@ -158,10 +105,7 @@ impl<'p> FilePredicate<'p> {
                 }
             });
         }
-        let accepts_skipped = !predicate.excludes(&skipped);
-        let is_usable =
-            !accepts_skipped || (predicate.uses_null_counts() && file.footer.writer().is_some_and(counts_nulls));
-        is_usable.then_some(Self { predicate, file, skipped, accepts_skipped, stored })
+        predicate.excludes(&skipped).then_some(Self { predicate, file, skipped, stored })
     }
 
     fn group_bounds(&self, group: usize) -> Vec<ColumnBounds> {
@@ -170,7 +114,6 @@ impl<'p> FilePredicate<'p> {
             let statistics = self.file.footer.statistics(group, *leaf);
             let nulls = statistics.as_ref().and_then(Statistics::null_count_opt);
             bounds[*position] = match statistics.and_then(|all| ends(&all, ty)) {
-                Some(ends) if self.accepts_skipped && nulls == Some(0) => ColumnBounds::NotNull(ends),
                 Some(ends) => ColumnBounds::Between(ends),
                 None if nulls == Some(self.file.chunk(group, *leaf).values.cast_unsigned()) => ColumnBounds::Null,
                 None => ColumnBounds::Unknown,
@@ -195,15 +138,6 @@ impl<'p> FilePredicate<'p> {
             }
         }
     }
-}
-
-/// Returns whether a writer's null counts are reliable. Older Arrow libraries miscount dictionary arrays. Quipu itself
-/// is not listed, because it copies column chunks together with their counts.
-fn counts_nulls(writer: &str) -> bool {
-    let major = |name: &str| writer.strip_prefix(name)?.split('.').next()?.parse::<u32>().ok();
-    ["parquet-mr", "DuckDB", "Polars"].iter().any(|name| writer.starts_with(name))
-        || major("parquet-cpp-arrow version ") >= Some(12)
-        || major("parquet-rs version ") >= Some(46)
 }
 
 /// Returns the statistics of a chunk's pages, and the first row of each page followed by the number of rows. Returns
@@ -325,14 +259,6 @@ mod tests {
         for statistics in [days, milliseconds] {
             assert_eq!(ends(&statistics, &DataType::Date64), Some([-1, 2].map(Scalar::Date)));
         }
-    }
-
-    #[test]
-    fn null_counts_of_old_arrow_are_ignored() {
-        assert!(!counts_nulls("parquet-cpp version 1.5.1-SNAPSHOT"));
-        assert!(!counts_nulls("parquet-cpp-arrow version 5.0.0"));
-        assert!(counts_nulls("parquet-cpp-arrow version 21.0.0"));
-        assert!(counts_nulls("DuckDB"));
     }
 
     #[test]

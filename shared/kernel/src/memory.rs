@@ -135,7 +135,7 @@ impl RunMemory {
 
 #[cfg(test)]
 mod tests {
-    use super::RunMemory;
+    use super::{BudgetGrowth, RunMemory};
     use crate::budget::ByteBudget;
     use std::sync::Barrier;
     use std::time::{Duration, Instant};
@@ -179,10 +179,10 @@ mod tests {
     #[test]
     fn budget_grows_with_the_widest_table_up_to_its_limit() {
         let budget = ByteBudget::new("memory", 256 << 20);
-        let memory = RunMemory::growing(Arc::clone(&budget), BudgetGrowth { slots: 1, bytes_max: 1000 << 20 });
+        let memory = RunMemory::growing(budget, BudgetGrowth { slots: 1, bytes_max: 1000 << 20 });
         for (columns, mebibytes) in [(32, 256), (100, 800), (1, 800), (usize::MAX, 1000)] {
             memory.fit_columns(columns);
-            assert_eq!(budget.max(), mebibytes << 20);
+            assert_eq!(memory.budget().max(), mebibytes << 20);
         }
     }
 }

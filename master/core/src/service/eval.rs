@@ -48,7 +48,7 @@ impl EvalService for MasterService {
                 |book| book.complete(|symbols, formulas| admission.complete(&namespace, symbols, formulas)),
                 |book, tables| match service.storage_of_workbook(&namespace, book) {
                     Some(storage) => {
-                        opened = service.open_tables(&namespace, named.get_or_init(|| storage), book, tables)
+                        opened = service.open_tables(&namespace, named.get_or_init(|| storage), book, tables);
                     }
                     None => quipu_plan::open_shared_tables(book, tables, &admission.table_access(&namespace)),
                 },

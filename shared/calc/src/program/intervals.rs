@@ -27,17 +27,11 @@ pub(super) struct IntervalPredicate {
     columns: Vec<usize>,
     /// The columns whose null and non-null rows are evaluated separately.
     split: Vec<usize>,
-    /// The result of [`RowPredicate::uses_null_counts`].
-    uses_null_counts: bool,
 }
 
 impl IntervalPredicate {
     /// Wraps a formula that is lowered for the table's columns. Returns `None` if it can fail, or is not boolean.
-    pub(super) fn new(
-        typed: TypedFormula,
-        has_statistics: &dyn Fn(usize) -> bool,
-        uses_null_counts: bool,
-    ) -> Option<Self> {
+    pub(super) fn new(typed: TypedFormula, has_statistics: &dyn Fn(usize) -> bool) -> Option<Self> {
         if typed.can_fail() || typed.is_mixed() || typed.result_type() != RegisterType::Boolean {
             return None;
         }
@@ -45,17 +39,13 @@ impl IntervalPredicate {
         let split =
             reads.clone().filter(|read| !read.is_strict).take(SPLIT_COLUMNS_MAX).map(|read| read.column).collect();
         let columns = reads.map(|read| read.column).collect();
-        Some(Self { typed, columns, split, uses_null_counts })
+        Some(Self { typed, columns, split })
     }
 }
 
 impl RowPredicate for IntervalPredicate {
     fn columns(&self) -> &[usize] {
         &self.columns
-    }
-
-    fn uses_null_counts(&self) -> bool {
-        self.uses_null_counts
     }
 
     fn excludes(&self, bounds: &[ColumnBounds]) -> bool {
@@ -66,12 +56,7 @@ impl RowPredicate for IntervalPredicate {
                 let position = self.columns.iter().position(|own| *own == column);
                 let bounds = position.map_or(&ColumnBounds::Unknown, |position| &bounds[position]);
                 let assumed = self.split.iter().position(|own| *own == column).map(|bit| case >> bit & 1 == 1);
-                let is_null = match bounds {
-                    ColumnBounds::Null => Some(true),
-                    ColumnBounds::NotNull(_) => Some(false),
-                    ColumnBounds::Unknown | ColumnBounds::Between(_) => assumed,
-                };
-                ColumnState { bounds, is_null }
+                ColumnState { bounds, is_null: if *bounds == ColumnBounds::Null { Some(true) } else { assumed } }
             };
             self.typed.reads().iter().any(|read| read.is_strict && state_of(read.column).is_null == Some(true))
                 || evaluate(&self.typed, &state_of) == Some(false)
@@ -123,15 +108,16 @@ fn truth(interval: &Interval) -> Option<bool> {
 
 /// Returns the interval of an input. Dates and timestamps become ints, as in the registers.
 fn input(typed: &TypedFormula, input: &Input, bounds: &ColumnBounds) -> Interval {
-    let (ColumnBounds::Between(ends) | ColumnBounds::NotNull(ends)) = bounds else { return None };
-    match (ends, input.test) {
-        ([Scalar::String(least), Scalar::String(greatest)], Some(test)) => {
+    match (bounds, input.test) {
+        (ColumnBounds::Between([Scalar::String(least), Scalar::String(greatest)]), Some(test)) => {
             text_test(&typed.tests()[test], least, greatest).map(always)
         }
-        (_, None) if order(&ends[0], &ends[1])?.is_le() => Some(ends.clone().map(|end| match end {
-            Scalar::Date(int) | Scalar::Timestamp(int) => Scalar::Int(int),
-            end => end,
-        })),
+        (ColumnBounds::Between(ends), None) if order(&ends[0], &ends[1])?.is_le() => {
+            Some(ends.clone().map(|end| match end {
+                Scalar::Date(int) | Scalar::Timestamp(int) => Scalar::Int(int),
+                end => end,
+            }))
+        }
         _ => None,
     }
 }

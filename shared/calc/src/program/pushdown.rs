@@ -4,7 +4,7 @@ use super::JobProgram;
 use super::intervals::IntervalPredicate;
 use quipu_formula::Formula;
 use quipu_ir::TypedFormula;
-use quipu_spec::job::{JobKind, OnError, RowFormat, TableFormat};
+use quipu_spec::job::{JobKind, RowFormat, TableFormat};
 use quipu_table::columnar::{Decode, RowPredicate, RowsRequest, ShardColumns};
 use std::ops::Range;
 use std::sync::Arc;
@@ -54,15 +54,12 @@ impl JobProgram {
             schema.columns.get(column).is_some_and(|own| own.ty == *ty)
                 && self.spec.bindings.iter().all(|(bound, _)| bound != name)
         };
-        // The filter drops pruned blocks, except for one with `end_row`. `OnError::Null` reads invalid cells as null.
-        let uses_null_counts =
-            self.filter.is_some() && self.spec.end_row.is_none() && self.spec.on_error != OnError::Null;
         let predicate = |conjunct: &Formula| -> Option<Arc<dyn RowPredicate>> {
             if !conjunct.variables().iter().all(|name| condition.variables().contains(name)) {
                 return None;
             }
             let typed = TypedFormula::new(conjunct, &self.variables, &self.spec.bindings).ok()?;
-            Some(Arc::new(IntervalPredicate::new(typed, &has_statistics, uses_null_counts)?))
+            Some(Arc::new(IntervalPredicate::new(typed, &has_statistics)?))
         };
         Some(condition.conjuncts(&self.limits, &self.definitions)?.iter().map_while(predicate).collect())
     }

@@ -60,15 +60,15 @@ pub(super) struct FileScan {
 }
 
 impl FileScan {
-    /// Begins to scan a slice, whose columns are decoded as `types`. It starts at the table's row `first_row`.
-    pub(super) fn new(plan: &ScanPlan, slice: FileSlice, first_row: u64, types: SchemaRef) -> Result<Self, TableError> {
+    /// Begins to scan a slice, whose columns are decoded as `types`.
+    pub(super) fn new(plan: &ScanPlan, slice: FileSlice, types: SchemaRef) -> Result<Self, TableError> {
         let Range { start, end } = slice.rows;
         if start > end || end > slice.file.rows() {
             let error = invalid(plan.format, "it has too few rows; has the file changed?");
             return checked(slice.check.as_ref(), Err(error));
         }
         let may_defer = slice.check.is_none() || end - start >= DEFERRED_ROWS_MIN;
-        let sources = ColumnSources::new(plan, (&slice, first_row), &types, may_defer);
+        let sources = ColumnSources::new(plan, &slice, &types, may_defer);
         Ok(Self {
             sources: sources.or_else(|error| checked(slice.check.as_ref(), Err(error)))?,
             may_defer,

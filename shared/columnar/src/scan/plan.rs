@@ -5,7 +5,6 @@ use arrow_schema::{FieldRef, Schema};
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use quipu_table_base::TableError;
-use std::ops::Range;
 use std::sync::Arc;
 
 /// Maximum size of a null in a nested column whose rows may be skipped. The nulls that replace those rows are not fully
@@ -22,8 +21,6 @@ pub(crate) struct ScanPlan {
     pub(crate) inputs: Vec<(usize, TableColumn)>,
     pub(crate) decode: Decode,
     pub(crate) whole_blocks: bool,
-    /// The rows of the shard.
-    pub(super) rows: Range<u64>,
     pub(super) predicates: Vec<Arc<dyn RowPredicate>>,
     pub(crate) memory: Arc<RunMemory>,
 }
@@ -70,7 +67,6 @@ impl ScanPlan {
             inputs: request.wanted.iter().map(|index| (slot_of(index), schema.columns[*index].clone())).collect(),
             decode: request.decode,
             whole_blocks: request.whole_blocks,
-            rows: request.rows.clone(),
             predicates: if may_skip { request.predicates.to_vec() } else { Vec::new() },
             memory: Arc::clone(memory),
         })

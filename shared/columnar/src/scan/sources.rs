@@ -4,7 +4,7 @@ use super::arrow_rows::ArrowRows;
 use super::coded::CodedColumn;
 use super::plan::{PlannedColumn, ScanPlan};
 use crate::direct::{DirectColumn, OutputColumn};
-use crate::statistics::{ScannedRows, excluded_rows};
+use crate::statistics::excluded_rows;
 use crate::{ColumnOrigin, FileSlice, default_type};
 use arrow_schema::{DataType, Schema, TimeUnit};
 use quipu_pages::PageCharges;
@@ -48,13 +48,8 @@ pub(super) struct ColumnSources {
 impl ColumnSources {
     /// Creates the decoders. `types` has the types in which the file's columns are decoded. Unless `may_defer` is set,
     /// every column is decoded into an array.
-    pub(super) fn new(
-        plan: &ScanPlan,
-        (slice, first_row): (&FileSlice, u64),
-        types: &Schema,
-        may_defer: bool,
-    ) -> Result<Self, TableError> {
-        let gaps = gaps(plan, slice, first_row);
+    pub(super) fn new(plan: &ScanPlan, slice: &FileSlice, types: &Schema, may_defer: bool) -> Result<Self, TableError> {
+        let gaps = gaps(plan, slice);
         let charges = PageCharges::new(Arc::clone(&plan.memory), Arc::clone(&slice.kept), BLOCK_ROWS);
         let defers_outputs = may_defer && plan.decode.is_deferred();
         let mut latest = vec![None; plan.columns.len()];
@@ -137,7 +132,7 @@ impl ColumnSources {
     }
 }
 
-fn gaps(plan: &ScanPlan, slice: &FileSlice, first_row: u64) -> Arc<[Range<u64>]> {
+fn gaps(plan: &ScanPlan, slice: &FileSlice) -> Arc<[Range<u64>]> {
     let Some(file) = slice.file.parquet() else { return Arc::default() };
     let is_nested = |column: &PlannedColumn| column.field.data_type().is_nested();
     // Statistics describe a column only if formulas read it in the file's own type.
@@ -151,8 +146,7 @@ fn gaps(plan: &ScanPlan, slice: &FileSlice, first_row: u64) -> Arc<[Range<u64>]>
     };
     // The Arrow reader cannot skip the pages of a nested column.
     let whole_groups = plan.columns.iter().any(is_nested);
-    let scanned = ScannedRows { rows: slice.rows.clone(), first_row, shard: plan.rows.clone(), whole_groups };
-    excluded_rows(file, &scanned, &plan.predicates, &origin_of).into()
+    excluded_rows(file, &slice.rows, whole_groups, &plan.predicates, &origin_of).into()
 }
 
 /// Returns whether formulas see the same values in a column of the type `stored` as after its conversion to the table's

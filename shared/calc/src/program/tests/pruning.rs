@@ -40,16 +40,15 @@ fn statistics(rows: &[Row], column: usize) -> ColumnBounds {
     if values.iter().all(|value| *value == Scalar::Empty) {
         return ColumnBounds::Null;
     }
-    let bounds = if values.contains(&Scalar::Empty) { ColumnBounds::Between } else { ColumnBounds::NotNull };
     values.retain(|value| order(value, value).is_some());
     values.sort_by(|a, b| order(a, b).unwrap());
     let ends = values.first().cloned().zip(values.last().cloned());
-    ends.map_or(ColumnBounds::Unknown, |ends| bounds(ends.into()))
+    ends.map_or(ColumnBounds::Unknown, |ends| ColumnBounds::Between(ends.into()))
 }
 
 fn excludes(formula: &Formula, rows: &[Row]) -> bool {
     let typed = TypedFormula::new(formula, &COLUMNS.map(|(name, ty)| (name.to_owned(), ty)), &[]);
-    typed.ok().and_then(|typed| IntervalPredicate::new(typed, &|_| true, true)).is_some_and(|predicate| {
+    typed.ok().and_then(|typed| IntervalPredicate::new(typed, &|_| true)).is_some_and(|predicate| {
         predicate.excludes(&Vec::from_iter(predicate.columns().iter().map(|column| statistics(rows, *column))))
     })
 }
@@ -78,7 +77,6 @@ fn condition() -> impl Strategy<Value = String> {
         "b",
         "b == false",
         "is_null(x)",
-        "is_null(s)",
         "starts_with(s, \"a\")",
         "contains((\"a\", \"c\"), s)",
         "contains((0, 2), n)",
