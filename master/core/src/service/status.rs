@@ -47,14 +47,13 @@ impl StatusService for MasterService {
     async fn explain(&self, job: JobId) -> Result<Vec<String>, ServiceError> {
         let view = self.view(job)?;
         let paused = self.jobs.index(|index| index.paused_by(job)).map(|by| changes::explain_pause(job, &by));
-        let mut lines = Vec::from_iter(paused);
-        if !view.state.is_final() {
-            lines.extend(self.store().failure().map(|failure| failure.to_string()));
+        if let (false, Some(failure)) = (view.state.is_final(), self.store().failure()) {
+            return Ok(vec![failure.to_string()]);
         }
         if self.jobs.index(|index| index.awaits_commit_check(job)) {
-            lines.extend(self.dispatcher()?.explain(job).await?);
-            return Ok(lines);
+            return self.dispatcher()?.explain(job).await;
         }
+        let mut lines = Vec::from_iter(paused);
         if view.state == JobState::Waiting
             && let Some(totals) = self.jobs.index(|index| index.awaited_totals(job))
         {

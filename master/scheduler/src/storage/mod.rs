@@ -66,6 +66,10 @@ pub enum StorageEvent {
         job: JobId,
         points: Vec<String>,
     },
+    /// A stage that cleans up must not wait longer for unavailable storage than a job does.
+    WaitLimited {
+        job: JobId,
+    },
     /// A job was paused or resumed. A paused job does not fail for lack of workers.
     JobPaused {
         job: JobId,
@@ -146,6 +150,7 @@ struct CheckedJob {
     /// Time since which the job has had no admitted worker, while at least one worker has reported a fault.
     blocked_since: Option<Millis>,
     is_paused: bool,
+    is_wait_limited: bool,
 }
 
 impl CheckedJob {
@@ -181,6 +186,9 @@ impl StorageChecks {
             StorageEvent::WorkerLost { worker } => self.lose(worker),
             StorageEvent::JobStarted { job, needs } => self.start_job(job, needs),
             StorageEvent::MountsFound { job, points } => self.change_output(job, |check, _| check.add_mounts(points)),
+            StorageEvent::WaitLimited { job } => {
+                self.jobs.entry(job).and_modify(|state| state.is_wait_limited = true);
+            }
             StorageEvent::JobPaused { job, is_paused } => {
                 self.jobs.entry(job).and_modify(|state| state.is_paused = is_paused);
             }
@@ -419,9 +427,9 @@ impl StorageChecks {
         let is_blocked = !state.is_paused && !is_voting && faults.values().any(|finding| !finding.is_silent);
         let since = is_blocked.then(|| state.blocked_since.unwrap_or(now));
         let (code, is_final) = self.code_of(state, &faults);
-        // A stage has its own storage checks only if it cleans up after its job. It does not fail for unavailable
-        // storage, because the storage may come back.
-        let may_fail = Stage::from_id(job).is_none() || code != Code::StorageUnavailable;
+        // A stage has its own storage checks only if it cleans up after its job. By default it does not fail for
+        // unavailable storage, because the storage may come back.
+        let may_fail = Stage::from_id(job).is_none() || state.is_wait_limited || code != Code::StorageUnavailable;
         let is_due = may_fail && since.is_some_and(|since| is_final || since + WAIT_MS <= now);
         let error = is_due.then(|| (code, self.error_message(job, &faults)));
         self.jobs.get_mut(&job)?.blocked_since = if is_due { None } else { since };

@@ -138,6 +138,9 @@ impl DispatcherState {
                 let (plan, spec) = (stage.plan(), Arc::clone(&stage.spec));
                 self.aborts.insert(job, stage);
                 self.require_storage(Stage::Abort.id(job), &spec, true, true);
+                if self.is_unstarted_and_in_doubt(job) {
+                    self.step_storage(StorageEvent::WaitLimited { job: Stage::Abort.id(job) });
+                }
                 self.step(SchedulerEvent::JobSubmitted { job: Stage::Abort.id(job), plan });
             }
             Ok(None) => self.abort_ended(job, AbortOutcome::Answered(Default::default())),
@@ -166,9 +169,19 @@ impl DispatcherState {
         self.close_abort(job);
         let outcome = match error.known_code() {
             Some(Code::UrlNotAllowed | Code::BadField | Code::CommitRefused) => AbortOutcome::Refused(error.message),
+            Some(Code::StorageUnavailable) if self.is_unstarted_and_in_doubt(job) => {
+                AbortOutcome::Refused(error.message)
+            }
             _ => self.failed_abort(job, error.message),
         };
         self.abort_ended(job, outcome);
+    }
+
+    /// Returns whether a job may have committed although it has no recorded shard, as after a restore. The whole queue
+    /// can be in that state, so waiting for missing storage would block all other jobs.
+    fn is_unstarted_and_in_doubt(&self, job: JobId) -> bool {
+        self.ctx.args.jobs.index(|index| index.awaits_commit_check(job))
+            && self.ctx.store().progress(job).is_ok_and(|progress| progress.shards == 0)
     }
 
     fn close_abort(&mut self, job: JobId) {
