@@ -28,6 +28,9 @@ pub(crate) struct Manifest {
     /// The IDs of the most recently aborted runs, kept so that a late attempt cannot commit an aborted run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) aborted: Vec<String>,
+    /// The directories with files that were mount points for some commit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) mounts: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -54,9 +57,6 @@ pub(crate) struct DatasetRun {
     /// The absolute directory in which the run was committed. It leads from a copy of the dataset to the original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) directory: Option<String>,
-    /// The partition directories that were mount points for the process that committed the run.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) mounts: Vec<String>,
     /// The run's files that have not been replaced.
     pub(crate) files: Vec<DatasetFile>,
 }
@@ -78,7 +78,15 @@ impl DatasetRun {
 impl Default for Manifest {
     fn default() -> Self {
         let (partition_by, runs, replaced, aborted) = Default::default();
-        Self { format: RowFormat::default(), partition_by, delimiter: None, runs, replaced, aborted }
+        Self {
+            format: RowFormat::default(),
+            partition_by,
+            delimiter: None,
+            runs,
+            replaced,
+            aborted,
+            mounts: Vec::new(),
+        }
     }
 }
 

@@ -24,28 +24,33 @@ fn is_same_directory(one: &str, other: &str) -> bool {
 }
 
 impl DatasetDir {
-    /// Records in `run` where this process sees a local dataset with partitions, and which partitions it has mounted.
-    pub(crate) fn record_placement(&self, run: &mut DatasetRun) {
+    /// Records in `run` where this process sees a local dataset with partitions.
+    pub(crate) fn record_directory(&self, run: &mut DatasetRun) {
         if !is_url(&self.root)
             && run.files.iter().any(|file| !directory_of(&file.path).is_empty())
             && let Some(real) = resolved(&self.root)
         {
-            run.mounts = nested_mounts(real.as_ref());
-            run.mounts.retain(|point| enclosing_dirs(point).contains(&""));
             // Tenants know a node's directories only by their configured paths.
             run.directory = Some(if self.is_confined() { self.root.clone() } else { real });
         }
     }
 
-    /// Fails if the commit of `run`, from `old` to `new`, changes a directory that looks like a mount point without its
-    /// mount: it exists, and has none of its committed files.
-    ///
-    /// A user may also have deleted the files, so the directory must be a recorded mount.
-    pub(crate) fn check_unmounted(&self, old: &Manifest, new: &Manifest, run: &DatasetRun) -> Result<(), DatasetError> {
-        let recorded: HashSet<&str> = old.runs.iter().flat_map(|run| &run.mounts).map(String::as_str).collect();
-        if is_url(&self.root) || recorded.is_empty() {
+    /// Records in `new` the mount points of `old` and of this process. Fails if the commit changes one that lacks its mount.
+    pub(crate) fn track_mounts(&self, old: &Manifest, new: &mut Manifest) -> Result<(), DatasetError> {
+        if is_url(&self.root) || (old.partition_by.is_empty() && new.partition_by.is_empty()) {
             return Ok(());
         }
+        let mounted = resolved(&self.root).map(|real| nested_mounts(real.as_ref())).unwrap_or_default();
+        let has_files = |point: &&String| new.paths().any(|path| is_final_path(path) && path.starts_with(*point));
+        let points = BTreeSet::from_iter(old.mounts.iter().chain(&mounted).filter(has_files).cloned());
+        new.mounts = Vec::from_iter(points);
+        if old.mounts.is_empty() { Ok(()) } else { self.check_unmounted(old, new, &mounted) }
+    }
+
+    /// Fails if the commit changes a recorded mount point that is not `mounted`, and has none of its committed files.
+    /// In any other directory, a user may have deleted the files.
+    fn check_unmounted(&self, old: &Manifest, new: &Manifest, mounted: &[String]) -> Result<(), DatasetError> {
+        let recorded: HashSet<&str> = old.mounts.iter().map(String::as_str).collect();
         let [before, after] = [old, new].map(|manifest| BTreeSet::from_iter(manifest.paths()));
         let changed = before.symmetric_difference(&after).filter(|path| is_final_path(path));
         for directory in BTreeSet::from_iter(changed.flat_map(|path| enclosing_dirs(directory_of(path)))) {
@@ -53,7 +58,7 @@ impl DatasetDir {
                 let below = before.range(directory..).copied().take_while(|path| path.starts_with(directory));
                 below.filter(|path| is_final_path(path))
             };
-            let is_mounted = run.mounts.iter().any(|point| directory.starts_with(point));
+            let is_mounted = mounted.iter().any(|point| directory.starts_with(point));
             // `check_mounts` reports the mounts of other nodes.
             if is_mounted || self.is_on_nested_mount(directory) {
                 continue;

@@ -316,7 +316,7 @@ impl DatasetWriter {
         // List the files before reading the manifest, so that the manifest records any listed file that another attempt
         // has published.
         let inventory = self.take_inventory()?;
-        self.dir.record_placement(&mut self.run);
+        self.dir.record_directory(&mut self.run);
         // `replaced` is the manifest that the last write tried to replace. `errors` holds the errors of writes that may
         // nevertheless have succeeded.
         let (mut replaced, mut errors) = (Manifest::default(), Vec::new());
@@ -345,8 +345,8 @@ impl DatasetWriter {
             }
             let mut new = self.manifest_after(&seen.manifest)?;
             self.unless_read_failed(self.unite_text(&mut new)).map_err(|error| self.in_doubt(error))?;
+            self.dir.track_mounts(&seen.manifest, &mut new).map_err(|error| self.in_doubt(error))?;
             if tries == 0 {
-                self.dir.check_unmounted(&seen.manifest, &new, &self.run)?;
                 self.prepare(&inventory, &seen.manifest, nearby)?;
             }
             if self.mode.replaces_rows() && !self.may_count {

@@ -307,7 +307,6 @@ impl DatasetWriter {
             fingerprint: repeat::fingerprint(&spec, &origin, mode, read.is_some()),
             spellings: BTreeMap::new(),
             directory: None,
-            mounts: Vec::new(),
             files: Vec::new(),
         };
         Self {
