@@ -75,7 +75,12 @@ impl Admission {
     }
 
     pub(crate) fn plan(&self, program: &JobProgram, spec: &JobSpec) -> JobPlan {
-        let plan = plan(program, spec);
+        let mut plan = plan(program, spec);
+        let is_prefix = spec.keeps_all_rows() && !spec.reduces() && spec.row_sort_keys().is_empty();
+        if let (true, Some(rows)) = (is_prefix, spec.client_limit) {
+            // The client ends the job once it has these rows, so the rest of the first shard would be wasted.
+            plan.initial_rows = plan.initial_rows.min(rows.clamp(1, INITIAL_ROWS_MAX).next_multiple_of(plan.granule));
+        }
         let window_rows =
             WINDOW_BYTES_TARGET.checked_div(program.window_passes().iter().map(WindowPass::row_bytes).sum());
         let unsorted_rows = self.unsorted_bytes_of(spec).map(|bytes| bytes / UNSORTED_SHARDS / program.row_bytes());
@@ -279,6 +284,20 @@ mod tests {
             reductions: vec![Reduction::Sum],
             sink: is_direct.then(|| from_value(json!({ "folder": "/data/out/" })).expect("a sink")),
             ..JobSpec::new(JobKind::Map { formula: "x".into(), condition, name: "y".into(), schema, input })
+        }
+    }
+
+    #[test]
+    fn first_rows_of_a_table_take_a_short_first_shard() {
+        let admission = Admission::new(&Default::default(), &Default::default(), SharedDirs::Any);
+        let rows = |format, condition| JobSpec::new(grouped(format, condition, false).kind);
+        let program =
+            JobProgram::compile(&rows(TableFormat::Csv, None), &Default::default(), TierChoice::Auto).expect("a job");
+        for (condition, client_limit, is_short) in
+            [(None, Some(5), true), (None, Some(u64::MAX), false), (Some("x > 0".into()), Some(5), false)]
+        {
+            let spec = JobSpec { client_limit, ..rows(TableFormat::Parquet, condition) };
+            assert_eq!(admission.plan(&program, &spec).initial_rows == BLOCK_ROWS, is_short, "{spec:?}");
         }
     }
 
