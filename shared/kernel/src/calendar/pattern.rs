@@ -73,9 +73,12 @@ pub fn format(precision: Precision, value: i64, pattern: &str) -> Result<String,
     let (days, rest) = precision.split(value);
     let [year, month, day] = civil(days);
     let date = Date::new(year as i16, month as i8, day as i8)?;
+    let seconds = rest / 1_000_000;
+    if let Some(text) = format_numbers(pattern, [year, month, day], (precision != Precision::Day).then_some(seconds)) {
+        return Ok(text);
+    }
     let mut parts = BrokenDownTime::from(date);
     if precision != Precision::Day {
-        let seconds = rest / 1_000_000;
         let nanoseconds = rest % 1_000_000 * 1_000;
         let time =
             Time::new((seconds / 3600) as i8, (seconds / 60 % 60) as i8, (seconds % 60) as i8, nanoseconds as i32)?;
@@ -88,6 +91,32 @@ pub fn format(precision: Precision, value: i64, pattern: &str) -> Result<String,
         parts.set_iana_time_zone(Some(name.to_owned()));
     }
     Ok(parts.to_string(pattern)?)
+}
+
+/// A fast path for patterns whose only specifiers are `%Y`, `%m`, `%d`, `%H`, `%M` and `%S`.
+fn format_numbers(pattern: &str, [year, month, day]: [i64; 3], seconds: Option<i64>) -> Option<String> {
+    let digits = |number: i64| [b'0' + (number / 10) as u8, b'0' + (number % 10) as u8];
+    let (mut bytes, mut out) = (pattern.bytes(), Vec::with_capacity(pattern.len() + 2));
+    while let Some(byte) = bytes.next() {
+        if byte != b'%' {
+            out.push(byte);
+            continue;
+        }
+        let number = match bytes.next()? {
+            b'Y' => {
+                out.extend(digits(year / 100));
+                year % 100
+            }
+            b'm' => month,
+            b'd' => day,
+            b'H' => seconds? / 3600,
+            b'M' => seconds? / 60 % 60,
+            b'S' => seconds? % 60,
+            _ => return None,
+        };
+        out.extend(digits(number));
+    }
+    String::from_utf8(out).ok()
 }
 
 fn days_of(date: Date) -> Result<i64, DatePatternError> {

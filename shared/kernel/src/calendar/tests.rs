@@ -243,6 +243,22 @@ fn day_arithmetic_follows_time_zone() {
 }
 
 #[test]
+fn numeric_patterns_are_formatted_like_other_patterns() {
+    let range = quipu_spec::calendar::TIMESTAMPS;
+    let zones = ["America/Lima", "Asia/Tokyo"].map(|name| Precision::Zoned(Zone::named(name).unwrap()));
+    for at in range.clone().step_by(1_234_567_890_123_457).chain([*range.end()]) {
+        for (precision, value) in
+            [(Precision::Day, at >> 37), (Precision::Microsecond, at), (zones[0], at), (zones[1], at)]
+        {
+            for pattern in ["%d.%m.%Y", "%Y年 %H:%M:%S"] {
+                let general = format(precision, value, &format!("{pattern}%%")).ok();
+                assert_eq!(format(precision, value, pattern).ok().map(|text| text + "%"), general);
+            }
+        }
+    }
+}
+
+#[test]
 fn date_patterns_follow_strftime_rules() {
     let at = moment("2024-02-29T13:05:07.25Z");
     let berlin = Zone::named("Europe/Berlin").unwrap();
