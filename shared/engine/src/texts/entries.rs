@@ -5,7 +5,7 @@ use quipu_ir::ExpensiveFunction;
 use quipu_spec::block::{TextList, Texts};
 use std::sync::{Arc, Weak};
 
-/// The maximum size of the strings that one call site keeps.
+/// The maximum size of the results that one call site keeps.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
 /// The results of one call site for the most recent dictionaries.
@@ -13,6 +13,9 @@ const KEPT_BYTES_MAX: usize = 256 << 10;
 pub(crate) struct EntryResults {
     /// Identifies the dictionaries of the arguments without keeping their strings in memory.
     dictionaries: Option<Vec<Weak<TextList>>>,
+    /// The number of rows with these dictionaries that have been computed without the entries' results, or `None` once
+    /// there are results.
+    rows_before: Option<usize>,
     /// The result for each entry is in `bits` or in `texts`, depending on its type.
     bits: Vec<u64>,
     texts: Arc<TextList>,
@@ -25,8 +28,8 @@ impl EntryResults {
         size_of_val(&*self.bits) + self.texts.memory_bytes()
     }
 
-    /// Like [`super::call`], if at most one argument varies, its dictionary is small, and no entry fails.
-    /// Otherwise returns `None`. The function and its constant arguments must be the same each time.
+    /// Like [`super::call`], if at most one argument varies, its dictionary has had more rows than entries, and no
+    /// entry fails. Otherwise returns `None`. The function and its constant arguments must be the same each time.
     pub(crate) fn call(
         &mut self,
         function: ExpensiveFunction,
@@ -49,8 +52,14 @@ impl EntryResults {
         }
         let addresses = dictionaries.iter().map(Weak::as_ptr);
         if self.dictionaries.as_ref().is_none_or(|known| known.iter().map(Weak::as_ptr).ne(addresses)) {
+            (self.dictionaries, self.rows_before) = (Some(dictionaries), Some(0));
+        }
+        if let Some(rows) = &mut self.rows_before {
             let count = varying.map_or(1, |(_, dictionary, _)| dictionary.len());
-            if count >= skipped.len() || count >= skipped.iter().filter(|skipped| **skipped == 0).count() {
+            let count_max =
+                if let Target::Bits(..) = target { KEPT_BYTES_MAX / size_of::<u64>() } else { skipped.len() };
+            *rows += skipped.iter().filter(|skipped| **skipped == 0).count();
+            if count >= count_max.min(*rows) {
                 return None;
             }
             let entries;
@@ -74,7 +83,7 @@ impl EntryResults {
                 *self = Self { is_disabled: true, ..Self::default() };
                 return None;
             }
-            self.dictionaries = Some(dictionaries);
+            self.rows_before = None;
             self.texts = Arc::new(std::mem::take(texts.plain()));
         }
         let codes = varying.map_or_else(|| vec![0; skipped.len()], |(.., codes)| codes[..skipped.len()].to_vec());
