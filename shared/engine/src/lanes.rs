@@ -467,6 +467,7 @@ fn binary_loop(operation: BinaryOperation, a: Lanes<'_>, b: Lanes<'_>, out: &mut
         | B::RemInt
         | B::Math(_)
         | B::CompareDecimal(_)
+        | B::CompareDecimalFloat(_)
         | B::Decimal(_)
         | B::Argument
         | B::Call(_) => {}

@@ -638,6 +638,26 @@ fn long_lists_match_the_tree_evaluator() {
 }
 
 #[test]
+fn comparisons_across_types_match_the_tree_evaluator() {
+    for text in [
+        "price > x",
+        "y != rate",
+        "price == float(price) && price <= float(price) * 1.0000000000000002",
+        "price * 100000000000 + 0.01 == float(price * 100000000000 + 0.01)",
+        "if(b, 100.0 / 3 >= price, dec(1) == x)",
+        r#"c in ("0001-01-01", d, "9999-12-31")"#,
+        r#"at not in ("0001-01-01", "2024-01-01T10:00:00Z")"#,
+        r#"step(c, 0, ("0100-01-01", 1), ("2000-01-01", 2)) + lookup(d, ("9999-12-31", 5), 0)"#,
+        r#"timestamp(if(b, "2024-07-01 10:00", land), "Europe/Berlin")"#,
+    ] {
+        let case = Case::new(text, &[], &[TierChoice::Interpreter, TierChoice::Jit]);
+        for small in [false, true] {
+            case.check(&block(300, small), None, OnError::Null);
+        }
+    }
+}
+
+#[test]
 fn long_list_is_not_compiled() {
     let list = Vec::from_iter((-100..100).map(|int| int.to_string())).join(", ");
     let text = format!("j in ({list})");
@@ -647,9 +667,11 @@ fn long_list_is_not_compiled() {
 
 #[test]
 fn results_for_dictionary_entries_follow_the_dictionary() {
-    let dictionaries = [0..2, 3..5, 0..1, 0..7].map(|entries| Arc::new(TEXTS[entries].iter().collect::<TextList>()));
+    let dictionaries = [0..2, 3..5, 0..1, 0..7, 1..300]
+        .map(|entries| Arc::new(entries.map(|entry| TEXTS[entry % 7]).collect::<TextList>()));
     let mut block = block(200, true);
     for text in [
+        r#"land like "%E%""#,
         r#"land ilike "%E%""#,
         r#"if(b, upper(land) + "é", land)"#,
         "str::substring(land, 1)",
@@ -660,7 +682,7 @@ fn results_for_dictionary_entries_follow_the_dictionary() {
         let case = Case::new(text, &[], &[TierChoice::Interpreter]);
         let (choice, plan) = &case.plans[0];
         let (mut engine, mut values) = (Engine::new(plan), Values::default());
-        for (shift, index) in [0, 0, 1, 1, 2, 0, 3, 3, 0].into_iter().enumerate() {
+        for (shift, index) in [0, 0, 1, 1, 2, 0, 3, 3, 4, 3, 4, 4, 4, 0].into_iter().enumerate() {
             let dictionary = Arc::clone(&dictionaries[index]);
             let codes = (0..block.len).map(|row| ((row + shift) % dictionary.len()) as u32).collect();
             block.columns[10] = Column::String(Texts::Coded { dictionary, codes });

@@ -11,6 +11,7 @@ use super::loops::{CallRows, LoopBuffers, LoopProgram};
 use super::texts::{self, CallArgument, EntryResults, Memo, Target, TextLanes};
 use quipu_ir::{
     BinaryOperation, ExpensiveFunction, Instruction, Operation, Register, RegisterType, TypedFormula, UnaryOperation,
+    call_arguments,
 };
 use quipu_kernel::columns::make_canonical;
 use quipu_kernel::decimal;
@@ -269,16 +270,6 @@ impl WideProgram {
         }
     }
 
-    /// Returns the registers of an argument list, in order.
-    fn arguments(&self, mut list: Register) -> Vec<Register> {
-        let mut arguments = Vec::new();
-        while let Operation::Binary(_, before, last) = self.instructions[list as usize].operation {
-            arguments.insert(0, last);
-            list = before;
-        }
-        arguments
-    }
-
     /// Runs an instruction that takes or returns strings. Returns the rows that failed.
     fn with_texts(
         &self,
@@ -304,7 +295,8 @@ impl WideProgram {
                     RegisterType::Decimal => CallArgument::Decimal(self.decimals(register, registers, inputs, rows)),
                     ty => CallArgument::Bits(ty, bits(register)),
                 };
-                let arguments: Vec<CallArgument<'_>> = self.arguments(list).into_iter().map(operand).collect();
+                let arguments: Vec<CallArgument<'_>> =
+                    call_arguments(&self.instructions, list).into_iter().map(operand).collect();
                 let skipped = skipped_rows(marks, bits(taken));
                 let site = (self.id, index);
                 // Only a formula with strings charges its memos to the memory budget.
@@ -385,7 +377,8 @@ impl WideProgram {
                     };
                     let mut buffers = std::mem::take(&mut registers.loops);
                     let bits = |register| self.bits(register, registers, inputs, rows);
-                    let arguments: Vec<Lanes<'_>> = self.arguments(list).into_iter().map(bits).collect();
+                    let arguments: Vec<Lanes<'_>> =
+                        call_arguments(&self.instructions, list).into_iter().map(bits).collect();
                     let call = CallRows { arguments: &arguments, taken: bits(taken), out: &mut to, marks };
                     let failed = self.loops.call(function, call, &registers.calls, &mut buffers);
                     registers.loops = buffers;
@@ -465,6 +458,12 @@ impl WideProgram {
             Operation::Binary(BinaryOperation::CompareDecimal(comparison), a, b) => {
                 let (a, b) = (decimals(a), decimals(b));
                 each(to, checks, |row| Some(comparison.holds(Some(decimal::order(a.at(row), b.at(row)))).into()))
+            }
+            Operation::Binary(BinaryOperation::CompareDecimalFloat(comparison), a, b) => {
+                let (a, b) = (decimals(a), bits(b));
+                each(to, checks, |row| {
+                    Some(comparison.holds(decimal::order_float(a.at(row), f64::from_bits(b.at(row)))).into())
+                })
             }
             Operation::Unary(operation, a) => lanes::unary(operation, bits(a), to, checks),
             Operation::Binary(operation, a, b) => lanes::binary(operation, bits(a), bits(b), to, checks),

@@ -93,7 +93,7 @@ pub(super) fn cost_of(operation: Operation) -> f64 {
         Operation::Binary(B::Math(_), ..) => 2.0 * FUNCTION_NS,
         Operation::Unary(U::Date(..), _) | Operation::Binary(B::Date(..), ..) => DATE_NS,
         Operation::Unary(U::FloatToDecimal | U::DecimalToInt | U::DecimalToFloat | U::Decimal(_), _)
-        | Operation::Binary(B::Decimal(_) | B::CompareDecimal(_), ..) => DECIMAL_NS,
+        | Operation::Binary(B::Decimal(_) | B::CompareDecimal(_) | B::CompareDecimalFloat(_), ..) => DECIMAL_NS,
         other if other.is_int_function() => INT_FUNCTION_NS,
         Operation::Binary(B::CompareMixed(_), ..) => CHECKED_NS,
         other if other.can_fail() => CHECKED_NS,

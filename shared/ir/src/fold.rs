@@ -69,6 +69,6 @@ pub fn apply_binary(operation: BinaryOperation, a: u64, b: u64) -> Option<u64> {
         B::ShiftRight => (i >> bits()?) as u64,
         B::Whole(function) => function.apply(i, j)? as u64,
         B::Date(precision, function) => function.apply(precision, i, j)? as u64,
-        B::CompareDecimal(_) | B::Decimal(_) | B::Argument | B::Call(_) => return None,
+        B::CompareDecimal(_) | B::CompareDecimalFloat(_) | B::Decimal(_) | B::Argument | B::Call(_) => return None,
     })
 }

@@ -13,6 +13,7 @@
 mod cost;
 mod dense;
 mod fold;
+mod intervals;
 mod join;
 mod loops;
 mod lower;
@@ -24,6 +25,7 @@ mod tests;
 mod text_test;
 
 pub use fold::{apply_binary, apply_unary};
+pub use intervals::{ColumnInterval, IntervalFormula, IntervalOutcome};
 pub use join::{Join, JoinSource};
 pub use loops::{ElementSource, LoopOperand, LoopStage, STEP_COLUMNS, TypedLoop};
 pub use lower::Untyped;
@@ -208,6 +210,8 @@ pub enum BinaryOperation {
     Date(Precision, DatePair),
     /// A comparison of decimals.
     CompareDecimal(Comparison),
+    /// A comparison of a decimal with a float, as by [`quipu_kernel::decimal::order_float`].
+    CompareDecimalFloat(Comparison),
     /// A function of two decimals; may fail.
     Decimal(DecimalPair),
     /// Builds the argument list of a `Call`: appends the right operand to the list in the left operand. This
@@ -447,23 +451,34 @@ impl TypedFormula {
 
     /// Returns whether a row can fail for a reason other than a long string exceeding a limit.
     pub fn can_fail_with_short_texts(&self) -> bool {
+        let is_constant =
+            |register: Register| matches!(self.instructions[register as usize].operation, Operation::Constant(_));
+        self.instructions.iter().any(|instruction| self.fails_with_short_texts(instruction.operation, &is_constant))
+    }
+
+    fn fails_with_short_texts(&self, operation: Operation, is_constant: &dyn Fn(Register) -> bool) -> bool {
         use TextKernel as K;
-        let operation = |register: Register| self.instructions[register as usize].operation;
-        let is_constant_last = |list| match operation(list) {
-            Operation::Binary(_, _, last) => matches!(operation(last), Operation::Constant(_)),
-            _ => false,
-        };
-        self.instructions.iter().any(|instruction| match instruction.operation {
+        match operation {
             Operation::Binary(BinaryOperation::Call(ExpensiveFunction::Text(kernel)), list, _) => match kernel {
                 K::Compare(_) | K::StartsWith | K::EndsWith | K::Find | K::Len | K::CharLen => false,
                 K::Lowercase | K::Uppercase | K::Trim => false,
-                K::Like => !is_constant_last(list),
+                K::Like => !call_arguments(&self.instructions, list).pop().is_some_and(is_constant),
                 K::Concat | K::Left | K::Right | K::Substring | K::Part | K::Replace => true,
                 K::RegexMatches | K::RegexExtract | K::RegexReplace => true,
             },
             other => other.can_fail(),
-        })
+        }
     }
+}
+
+/// Returns the registers of a call's argument list, in order.
+pub fn call_arguments(instructions: &[Instruction], mut list: Register) -> Vec<Register> {
+    let mut arguments = Vec::new();
+    while let Operation::Binary(_, before, last) = instructions[list as usize].operation {
+        arguments.insert(0, last);
+        list = before;
+    }
+    arguments
 }
 
 impl Operation {
@@ -605,7 +620,8 @@ impl fmt::Display for TypedFormula {
                     BinaryOperation::CompareInt(comparison)
                     | BinaryOperation::CompareFloat(comparison)
                     | BinaryOperation::CompareMixed(comparison)
-                    | BinaryOperation::CompareDecimal(comparison),
+                    | BinaryOperation::CompareDecimal(comparison)
+                    | BinaryOperation::CompareDecimalFloat(comparison),
                     a,
                     b,
                 ) => write!(f, "{comparison:?} %{a} %{b}")?,

@@ -15,6 +15,8 @@ use std::collections::HashMap;
 /// The factor for checking that an int converts to a float exactly: multiplying by it overflows if the int has more
 /// bits than a float's mantissa.
 const MANTISSA_CHECK: i64 = 1 << (63 - f64::MANTISSA_DIGITS);
+/// The same for an int of at most 15 digits.
+const DIGITS_CHECK: i64 = i64::MAX / 10_i64.pow(f64::DIGITS) + 1;
 
 /// The replacement for a register of the original formula.
 #[derive(Clone, Copy)]
@@ -88,7 +90,7 @@ impl Rewriter {
             Operation::Unary(U::IntToDecimal, a) => units(self.same(a)?, 0),
             Operation::Unary(U::FloatToDecimal, _) => None,
             Operation::Unary(U::DecimalToInt, a) => same(self.round(self.units(a)?, 0, Rounding::Down)?),
-            Operation::Unary(U::DecimalToFloat, a) => same(self.nearest_float(self.units(a)?)?),
+            Operation::Unary(U::DecimalToFloat, a) => same(self.nearest_float(self.units(a)?, MANTISSA_CHECK)?),
             Operation::Unary(U::Decimal(function), a) => {
                 let a = self.units(a)?;
                 match function {
@@ -103,6 +105,11 @@ impl Rewriter {
             Operation::Binary(B::CompareDecimal(comparison), a, b) => {
                 let ([a, b], _) = self.aligned(self.units(a)?, self.units(b)?)?;
                 same(self.compare(comparison, a, b))
+            }
+            // A decimal of at most 15 digits is the printed form of its nearest float.
+            Operation::Binary(B::CompareDecimalFloat(comparison), a, b) => {
+                let a = self.nearest_float(self.units(a)?, DIGITS_CHECK)?;
+                same(self.emit(Operation::Binary(B::CompareFloat(comparison), a, self.same(b)?), ty))
             }
             Operation::Binary(B::Decimal(pair), a, b) => {
                 self.pair(pair, self.units(a)?, self.units(b)?).map(Replacement::Units)
@@ -205,9 +212,10 @@ impl Rewriter {
         self.binary(B::AddInt, whole, step)
     }
 
-    /// Converts to the nearest float. A single division of two exact floats rounds correctly.
-    fn nearest_float(&mut self, a: Units) -> Option<Register> {
-        let check = self.int(MANTISSA_CHECK);
+    /// Converts to the nearest float. A single division of two exact floats rounds correctly. A row fails if its
+    /// product with `check` overflows.
+    fn nearest_float(&mut self, a: Units, check: i64) -> Option<Register> {
+        let check = self.int(check);
         self.binary(B::MulInt, a.register, check);
         let units = self.emit(Operation::Unary(U::IntToFloat, a.register), RegisterType::Float);
         let power = 10_i64.checked_pow(a.scale.into())? as f64;

@@ -290,13 +290,8 @@ pub fn shortest(x: f64) -> Option<(i64, i32)> {
 /// than 38 digits. Also returns `None` if the float prints with more than 15 digits and is not an exact integer,
 /// because its rounding error would be mistaken for significant digits.
 pub fn from_float(x: f64) -> Option<Decimal> {
-    // Fast path for up to four places, without formatting: at most one 15-digit number rounds to `x`.
-    let (mut units, mut scale) = ((x * 1e4 + 0.5_f64.copysign(x)) as i64, 4);
-    if x.abs() < 1e11 && units as f64 / 1e4 == x {
-        while scale > 0 && units % 10 == 0 {
-            (units, scale) = (units / 10, scale - 1);
-        }
-        return Some(Decimal::from_i64_units(units, scale));
+    if let Some(short) = with_four_places(x) {
+        return Some(short);
     }
     let (digits, exponent) = shortest(x)?;
     if digits.abs() >= FLOAT_DIGITS && (exponent < 0 || x.abs() > EXACT_WHOLE as f64) {
@@ -311,11 +306,50 @@ pub fn from_float(x: f64) -> Option<Decimal> {
 /// NaN, for infinities, and if the result needs more than 38 digits.
 pub fn from_rounded_float(x: f64) -> Option<Decimal> {
     let fraction_digits = f64::DIGITS as usize - 1;
-    from_float(x).or_else(|| from_float(format!("{x:.fraction_digits$e}").parse().ok()?))
+    let by_text = || from_float(x).or_else(|| from_float(format!("{x:.fraction_digits$e}").parse().ok()?));
+    with_four_places(x).or_else(|| with_rounded_digits(x)).or_else(by_text)
+}
+
+/// Rounds `x` to 15 significant digits in integer arithmetic. Returns `None` for a tie, and unless the magnitude of `x`
+/// is from 10^-7 to 10^14.
+fn with_rounded_digits(x: f64) -> Option<Decimal> {
+    if !(1e-7..1e14).contains(&x.abs()) {
+        return None;
+    }
+    // The magnitude is `mantissa / 2^shift`.
+    let bits = x.abs().to_bits();
+    let (mantissa, shift) = (i128::from(bits & ((1 << 52) - 1) | 1 << 52), 1075 - (bits >> 52) as i32);
+    // This estimate gives 15 or 16 digits, because 1233 / 4096 is just below the decimal logarithm of 2.
+    let mut scale = (14 - (((52 - shift) * 1233) >> 12)) as u8;
+    scale -= u8::from((mantissa * power(scale)) >> shift >= FLOAT_DIGITS.into());
+    let raised = mantissa * power(scale) + (1 << (shift - 1));
+    if raised.trailing_zeros() as i32 >= shift {
+        return None;
+    }
+    let units = (raised >> shift) as i64;
+    Some(with_least_scale(if x < 0.0 { -units } else { units }, scale))
+}
+
+/// Converts a float with up to four decimal places, without formatting: at most one 15-digit number rounds to `x`.
+#[inline]
+fn with_four_places(x: f64) -> Option<Decimal> {
+    let units = (x * 1e4 + 0.5_f64.copysign(x)) as i64;
+    (x.abs() < 1e11 && units as f64 / 1e4 == x).then(|| with_least_scale(units, 4))
+}
+
+fn with_least_scale(mut units: i64, mut scale: u8) -> Decimal {
+    while scale > 0 && units % 10 == 0 {
+        (units, scale) = (units / 10, scale - 1);
+    }
+    Decimal::from_i64_units(units, scale)
 }
 
 /// Compares a decimal with the shortest decimal number that parses as `x`. Returns `None` for NaN.
 pub fn order_float(a: Decimal, x: f64) -> Option<Ordering> {
+    // A decimal of at most 15 digits is the shortest one for its nearest float.
+    if a.units().abs() < FLOAT_DIGITS.into() && a.scale() <= EXACT_SCALE_MAX {
+        return to_float(a).partial_cmp(&x);
+    }
     let Some((digits, exponent)) = shortest(x) else {
         return 0.0.partial_cmp(&x);
     };

@@ -75,6 +75,12 @@ enum LikeToken {
 /// literals is matched character by character.
 const LITERALS_MAX: usize = 16;
 
+/// Returns the literal text with which every match of a `like` pattern begins.
+pub fn like_prefix(pattern: &str) -> String {
+    let character = |token| if let LikeToken::Exactly(own) = token { Some(own) } else { None };
+    like_tokens(pattern).into_iter().map_while(character).collect()
+}
+
 impl LikePattern {
     /// Compiles a pattern. Every string is a valid pattern.
     pub fn new(pattern: &str) -> Self {

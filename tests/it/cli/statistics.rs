@@ -125,6 +125,8 @@ fn pruned_row_groups_are_not_read() {
         ("wide >= -10 && wide < 20", &[0, 1, 2, 4, 5, 6]),
         ("big > 3599999999", &[0, 1, 2, 3, 4, 5]),
         ("late", &[0, 1, 2, 3, 4, 5]),
+        (r#"id % 2 == 0 && id * id > 4 && day in ("1970-01-10", "1971-01-01")"#, &[0, 1, 2, 4, 5, 6]),
+        (r#"name like "n01%5""#, &[1, 2, 3, 4, 5, 6]),
     ] {
         files.write("cut/k=1/t.parquet", table(EnabledStatistics::Chunk, unread));
         for (path, output) in [("", "-O csv"), ("", "--reduce count,variance,argmin"), ("/k=1/t.parquet", "-O ndjson")]

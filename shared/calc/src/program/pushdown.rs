@@ -1,7 +1,7 @@
 //! Projection and predicate pushdown: the columns and rows that a shard reads from a Parquet or Arrow file.
 
 use super::JobProgram;
-use super::intervals::IntervalPredicate;
+use super::intervals::predicates;
 use quipu_formula::Formula;
 use quipu_ir::TypedFormula;
 use quipu_spec::job::{JobKind, RowFormat, TableFormat};
@@ -41,7 +41,7 @@ impl JobProgram {
         }
     }
 
-    /// Returns the conjuncts of a Parquet table's condition, up to the first one that can fail.
+    /// Returns the conjuncts of a Parquet table's condition with which statistics can rule out rows.
     pub(super) fn leading_predicates(&self) -> Option<Vec<Arc<dyn RowPredicate>>> {
         let JobKind::Map { schema, .. } = &self.spec.kind else { return None };
         if schema.format != TableFormat::Parquet {
@@ -54,13 +54,13 @@ impl JobProgram {
             schema.columns.get(column).is_some_and(|own| own.ty == *ty)
                 && self.spec.bindings.iter().all(|(bound, _)| bound != name)
         };
-        let predicate = |conjunct: &Formula| -> Option<Arc<dyn RowPredicate>> {
+        let lower = |conjunct: &Formula| {
             if !conjunct.variables().iter().all(|name| condition.variables().contains(name)) {
                 return None;
             }
-            let typed = TypedFormula::new(conjunct, &self.variables, &self.spec.bindings).ok()?;
-            Some(Arc::new(IntervalPredicate::new(typed, &has_statistics)?))
+            TypedFormula::new(conjunct, &self.variables, &self.spec.bindings).ok()
         };
-        Some(condition.conjuncts(&self.limits, &self.definitions)?.iter().map_while(predicate).collect())
+        let conjuncts = condition.conjuncts(&self.limits, &self.definitions)?;
+        Some(predicates(&mut conjuncts.iter().map_while(lower), &has_statistics, &self.limits))
     }
 }

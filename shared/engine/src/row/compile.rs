@@ -5,6 +5,7 @@ use super::{ColumnRead, Routine, RowProgram, RowStep, TypedRegister, push_text};
 use crate::Plan;
 use quipu_ir::{
     BinaryOperation, ExpensiveFunction, Instruction, Operation, Register, RegisterType, TextKernel, TypedFormula,
+    call_arguments,
 };
 use quipu_kernel::text::LikePattern;
 use quipu_spec::decimal::Decimal;
@@ -186,12 +187,8 @@ impl RoutineBuilder<'_> {
                 self.program.set_constant(typed, target, bits);
                 return Some(());
             }
-            Operation::Binary(BinaryOperation::Call(function), mut list, taken) => {
-                let mut arguments = Vec::new();
-                while let Operation::Binary(_, before, last) = typed.instructions()[list as usize].operation {
-                    arguments.insert(0, last);
-                    list = before;
-                }
+            Operation::Binary(BinaryOperation::Call(function), list, taken) => {
+                let arguments = call_arguments(typed.instructions(), list);
                 let callee = self.program.callee(typed, function, &arguments)?;
                 let with_type = |own| TypedRegister { register: at(own), ty: typed.type_of(own) };
                 let arguments = arguments.into_iter().map(with_type).collect();

@@ -51,6 +51,9 @@ impl RowProgram {
             WideStep::Binary(B::CompareDecimal(comparison), a, b) => {
                 return Some(comparison.holds(Some(decimal::order(at(a), at(b)))).into());
             }
+            WideStep::Binary(B::CompareDecimalFloat(comparison), a, b) => {
+                return Some(comparison.holds(decimal::order_float(at(a), f64::from_bits(registers.bits(b)))).into());
+            }
             WideStep::Unary(U::IntToDecimal, a) => Decimal::from(registers.bits(a).cast_signed()),
             WideStep::Unary(U::FloatToDecimal, a) => decimal::from_rounded_float(f64::from_bits(registers.bits(a)))?,
             WideStep::Unary(U::Decimal(function), a) => function.apply(at(a))?,

@@ -68,6 +68,10 @@ impl Lowerer<'_> {
                 let precision = self.precision(*a, Some(*zone), info.name)?;
                 self.date_field(*field, info.name, precision, *a)
             }
+            (Call::Convert(zone), [a]) if info.lowering == Lowering::Timestamp && self.is_text(*a) => {
+                let zone = self.text_constant(zone.name())?;
+                self.text_function(info, &[*a, zone])
+            }
             (Call::Convert(zone), [a]) if info.lowering == Lowering::Timestamp => {
                 self.all(&[*a], RegisterType::Date, info.name)?;
                 let begin = UnaryOperation::Date(Precision::Day, DateFunction::BeginIn(*zone));
@@ -201,20 +205,17 @@ impl Lowerer<'_> {
         [left, right]: [&Node; 2],
     ) -> Lowered<([Term; 2], Option<usize>)> {
         use Operator::{Eq, Geq, Gt, Leq, Lt, Neq};
-        let texts = match operator {
-            Eq | Neq | Lt | Leq | Gt | Geq => [self.text(left), self.text(right)],
-            _ => [None, None],
+        let lower = |this: &mut Self, node| match operator {
+            Eq | Neq | Lt | Leq | Gt | Geq => this.comparand(node),
+            _ => this.value(node).map(Comparand::Lowered),
         };
-        let a = self.unless_text(left, texts[0].is_some())?;
+        let a = lower(self, left)?;
         let token = self.cursor.take(operator);
-        let b = self.unless_text(right, texts[1].is_some())?;
-        let operands = match (a, b, texts) {
-            (Some(a), Some(b), _) => [a, b],
-            (Some(a), None, [_, Some(text)]) => [a, self.like(a, &text)?],
-            (None, Some(b), [Some(text), _]) => [self.like(b, &text)?, b],
-            (.., texts) => {
-                let [a, b] = texts.map(|text| self.text_constant(&text.unwrap_or_default()));
-                [a?, b?].map(|register| Term { register, null: None })
+        let operands = match (a, lower(self, right)?) {
+            (Comparand::Lowered(a), b) => [a, self.beside(a, b)?],
+            (a, Comparand::Lowered(b)) => [self.beside(b, a)?, b],
+            (Comparand::Text(a), Comparand::Text(b)) => {
+                [self.text_constant(&a)?, self.text_constant(&b)?].map(|register| Term { register, null: None })
             }
         };
         Ok((operands, token))
@@ -223,35 +224,42 @@ impl Lowerer<'_> {
     /// Lowers `other` for comparison with `value`. If `value` is a date or timestamp, a constant string is parsed as
     /// that type.
     pub(super) fn compared_with(&mut self, value: Term, other: &Node) -> Lowered<Term> {
-        let text = self.text(other);
-        match self.unless_text(other, text.is_some())? {
-            Some(other) => Ok(other),
-            None => self.like(value, &text.unwrap_or_default()),
-        }
+        let other = self.comparand(other)?;
+        self.beside(value, other)
     }
 
-    fn unless_text(&mut self, node: &Node, is_text: bool) -> Lowered<Option<Term>> {
-        if !is_text {
-            return self.value(node).map(Some);
-        }
+    /// Lowers an operand of a comparison, unless it is a constant string.
+    pub(super) fn comparand(&mut self, node: &Node) -> Lowered<Comparand> {
+        let Some(text) = self.text(node) else { return self.value(node).map(Comparand::Lowered) };
         self.cursor.take(unwrapped(node).operator());
-        Ok(None)
+        Ok(Comparand::Text(text))
     }
 
-    /// Lowers a constant string that is compared with `other`. If `other` is a date or timestamp, the string is parsed
+    /// Finishes an operand that is compared with `other`. If `other` is a date or timestamp, a constant string is parsed
     /// as that type.
-    fn like(&mut self, other: Term, text: &str) -> Lowered<Term> {
+    pub(super) fn beside(&mut self, other: Term, operand: Comparand) -> Lowered<Term> {
+        let text = match operand {
+            Comparand::Lowered(term) => return Ok(term),
+            Comparand::Text(text) => text,
+        };
         let ty = self.ty(other.register);
         let found = match ty {
             RegisterType::Date => calendar::parse_date(text.as_bytes()),
             RegisterType::Timestamp => calendar::parse_timestamp(text.as_bytes()),
-            _ => return Ok(Term { register: self.text_constant(text)?, null: None }),
+            _ => return Ok(Term { register: self.text_constant(&text)?, null: None }),
         };
         match found {
             Some(value) => Ok(Term { register: self.constant(value.cast_unsigned(), ty)?, null: None }),
             None => untyped(format!("a string that is not a valid {} is compared with one", ty.name())),
         }
     }
+}
+
+/// An operand of a comparison.
+pub(super) enum Comparand {
+    Lowered(Term),
+    /// A constant string, whose type depends on the other operand.
+    Text(String),
 }
 
 /// A call of a date function whose constant string arguments, such as a unit or a time zone, have been parsed.

@@ -98,13 +98,16 @@ impl Lowerer<'_> {
         use RegisterType::{Decimal, Float, Int};
         match (self.ty(a), self.ty(b)) {
             (Decimal, Decimal | Int) | (Int, Decimal) => {}
-            // A comparison must not round its float operand, so it is lowered only if the float is a constant that
-            // converts to a decimal exactly.
-            (Float, Decimal) | (Decimal, Float) => {
-                let float = self.bits(if self.is_decimal(a) { b } else { a }).map(f64::from_bits);
-                if float.and_then(decimal::from_float).is_none() {
-                    return Some(untyped("it compares a decimal with a float that depends on the row"));
-                }
+            (Float, Decimal) => return self.decimal_comparison(comparison.exchanged(), b, a),
+            // A comparison must not round its float operand, so only a constant with few digits is converted.
+            (Decimal, Float) if self.bits(b).map(f64::from_bits).and_then(decimal::from_float).is_some() => {}
+            (Decimal, Float) => {
+                return Some(self.binary(
+                    BinaryOperation::CompareDecimalFloat(comparison),
+                    a,
+                    b,
+                    RegisterType::Boolean,
+                ));
             }
             _ => return None,
         }

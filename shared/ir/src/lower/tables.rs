@@ -40,8 +40,10 @@ impl Lowerer<'_> {
     }
 
     fn contains(&mut self, elements: &[Node], x: &Node) -> Lowered<Term> {
-        let elements: Vec<Term> = elements.iter().map(|element| self.value(element)).collect::<Lowered<_>>()?;
+        let operands: Vec<_> = elements.iter().map(|element| self.comparand(element)).collect::<Lowered<_>>()?;
         let x = self.value(x)?;
+        let elements: Vec<Term> =
+            operands.into_iter().map(|element| self.beside(x, element)).collect::<Lowered<_>>()?;
         let mut register = self.constant(0, RegisterType::Boolean)?;
         for element in &elements {
             let is_equal = self.key_matches(Comparison::Equal, *element, x)?;
@@ -65,7 +67,7 @@ impl Lowerer<'_> {
         let mut entries = Vec::with_capacity(nodes.len());
         for node in nodes {
             let [key, value] = pair(name, node)?;
-            let key = self.value(key)?;
+            let key = self.compared_with(x, key)?;
             entries.push((self.key_matches(comparison, key, x)?, self.optional(value)?));
         }
         Ok(entries)

@@ -1,7 +1,8 @@
 //! Tests of decimals against Python's, and of their conversions to and from floats.
 
 use super::{
-    DecimalFunction, DecimalPair, Rounding, from_float, i256, mean, order, order_float, to_float, with_places,
+    DecimalFunction, DecimalPair, Rounding, from_float, from_rounded_float, i256, mean, order, order_float, to_float,
+    with_places,
 };
 use proptest::prelude::{any, prop_assert_eq, proptest};
 use quipu_spec::decimal::Decimal;
@@ -112,10 +113,28 @@ fn float_converts_to_the_decimal_with_its_printed_digits() {
 }
 
 #[test]
+fn floats_are_rounded_to_the_digits_that_the_formatter_prints() {
+    let powers = (-9..15).map(|power| 10_f64.powi(power)).chain((-30..49).map(|power| 2_f64.powi(power)));
+    for power in powers {
+        let neighbours = (-40..40).map(|step| f64::from_bits(power.to_bits().wrapping_add_signed(step)));
+        let others = (1..40).flat_map(|step| [power * f64::from(step) / -41.0, power + f64::from(step) / 8.0]);
+        for x in neighbours.chain(others) {
+            assert_eq!(
+                written(from_rounded_float(x)),
+                written(from_float(format!("{x:.14e}").parse().unwrap())),
+                "{x}"
+            );
+        }
+    }
+}
+
+#[test]
 fn decimals_can_be_compared_with_any_float() {
     for (decimal, float, order) in [
         ("0.10", 0.1, Some(Ordering::Equal)),
         ("0.30", 0.1 + 0.2, Some(Ordering::Less)),
+        ("0.10000000000000001", 0.1, Some(Ordering::Greater)),
+        ("0.30000000000000004", 0.1 + 0.2, Some(Ordering::Equal)),
         ("0", -0.0, Some(Ordering::Equal)),
         ("99999999999999999999999999999999999999", 1e300, Some(Ordering::Less)),
         ("0.00000000000000000000000000000000000001", 5e-324, Some(Ordering::Greater)),

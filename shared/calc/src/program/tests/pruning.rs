@@ -1,6 +1,6 @@
-//! Tests that the evaluation over intervals never excludes a row that satisfies its condition.
+//! Tests that the evaluation over intervals never excludes a row that satisfies its condition, or fails in it.
 
-use crate::program::intervals::IntervalPredicate;
+use crate::program::intervals::predicates;
 use proptest::prelude::*;
 use proptest::sample::select;
 use quipu_formula::{Evaluator, Formula};
@@ -9,7 +9,7 @@ use quipu_kernel::compare::order;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{ColumnType, Scalar};
-use quipu_table::columnar::{ColumnBounds, RowPredicate};
+use quipu_table::columnar::ColumnBounds;
 
 const COLUMNS: [(&str, ColumnType); 6] = [
     ("n", ColumnType::Int),
@@ -46,9 +46,9 @@ fn statistics(rows: &[Row], column: usize) -> ColumnBounds {
     ends.map_or(ColumnBounds::Unknown, |ends| ColumnBounds::Between(ends.into()))
 }
 
-fn excludes(formula: &Formula, rows: &[Row]) -> bool {
-    let typed = TypedFormula::new(formula, &COLUMNS.map(|(name, ty)| (name.to_owned(), ty)), &[]);
-    typed.ok().and_then(|typed| IntervalPredicate::new(typed, &|_| true)).is_some_and(|predicate| {
+fn excludes(conjuncts: &[Formula], rows: &[Row]) -> bool {
+    let lower = |formula| TypedFormula::new(formula, &COLUMNS.map(|(name, ty)| (name.to_owned(), ty)), &[]).ok();
+    predicates(&mut conjuncts.iter().map_while(lower), &|_| true, &FormulaLimits::default()).iter().any(|predicate| {
         predicate.excludes(&Vec::from_iter(predicate.columns().iter().map(|column| statistics(rows, *column))))
     })
 }
@@ -68,15 +68,56 @@ fn condition() -> impl Strategy<Value = String> {
             "coalesce(n, 2)",
             "if(b, x, 1.0)",
             "nullif(n, 1)",
+            "4611686018427387904",
+            "(1.0 / 3)",
+            "int(\"2\")",
+            "len(s)",
+            "quarter(t, \"America/Lima\")",
+            "(date(t) - date(1970))",
         ][..],
     );
-    let others = select(&[("s", "\"ab\""), ("\"a\"", "s"), ("date(t)", "\"1970-01-21\""), ("year(t)", "1970")][..]);
+    let forms = [
+        "(A + B)",
+        "(A - B)",
+        "(A * B)",
+        "(A / B)",
+        "(A % B)",
+        "floor_div(A, B)",
+        "max(A, B)",
+        "try(A, B)",
+        "(-(A))",
+        "abs(A)",
+        "round(A)",
+        "sqrt(A)",
+        "int(A)",
+        "float(A)",
+    ];
+    let number = number.prop_map(String::from).prop_recursive(2, 3, 2, move |inner| {
+        (select(forms.to_vec()), inner.clone(), inner)
+            .prop_map(|(form, a, b)| form.replacen('B', &b, 1).replacen('A', &a, 1))
+    });
+    let others = select(
+        &[
+            ("s", "\"ab\""),
+            ("\"a\"", "s"),
+            ("date(t)", "\"1970-01-21\""),
+            ("year(t)", "1970"),
+            ("date(t, \"America/Lima\")", "\"1969-12-31\""),
+            ("date(t) + n", "eomonth(\"1969-12-05\")"),
+            ("date_add(t, n * 100000000, \"hour\")", "from_unix_time(0)"),
+            ("left(s, 1)", "lower(\"A\")"),
+            ("left(s, n)", "\"a\" + \"b\""),
+        ][..],
+    )
+    .prop_map(|(a, b)| (a.to_owned(), b.to_owned()));
     let compared =
         (prop_oneof![2 => (number.clone(), number), 1 => others], select(&["<", "<=", "==", "!=", ">=", ">"][..]));
     let tests = [
         "b",
         "b == false",
         "is_null(x)",
+        "like(s, \"a_%\")",
+        "like(s, \"%b\")",
         "starts_with(s, \"a\")",
         "contains((\"a\", \"c\"), s)",
         "contains((0, 2), n)",
@@ -92,19 +133,20 @@ fn condition() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(3_000))]
+    #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
     fn condition_is_false_or_null_in_pruned_rows(
-        text in condition(),
+        texts in prop::collection::vec(condition(), 1..3),
         rows in prop::collection::vec(prop::array::uniform6(0..6_usize), 1..4),
     ) {
         let limits = FormulaLimits::default();
-        let formula = Formula::parse(&text, &limits).unwrap();
-        for row in if excludes(&formula, &rows) { &rows[..] } else { &[] } {
+        let conjuncts = Vec::from_iter(texts.iter().map(|text| Formula::parse(text, &limits).unwrap()));
+        for row in if excludes(&conjuncts, &rows) { &rows[..] } else { &[] } {
             let values = Vec::from_iter((0..6).map(|column| (COLUMNS[column].0.to_owned(), cell(column, row[column]))));
-            let value = Evaluator::new(&formula, &[], &values, &limits).evaluate_once();
-            prop_assert!(matches!(value, Ok(Scalar::Boolean(false) | Scalar::Empty)), "{value:?} for {values:?}");
+            let mut results = conjuncts.iter().map(|own| Evaluator::new(own, &[], &values, &limits).evaluate_once());
+            let value = results.find(|value| !matches!(value, Ok(Scalar::Boolean(true))));
+            prop_assert!(matches!(value, Some(Ok(Scalar::Boolean(false) | Scalar::Empty))), "{value:?} for {values:?}");
         }
     }
 }
@@ -122,10 +164,17 @@ fn common_conditions_exclude_rows() {
         "starts_with(s, \"b\")",
         "contains((\"\", \"c\"), s)",
         "(n > 5 && n < 9) || (x > 3 && x < 4)",
+        "2 * n + 1 > 5",
+        "abs(x - 5) < 2",
+        "d * 100 > 200 / 3.0",
+        "date(t) in ('1971-01-01', '1972-01-01')",
+        "date(t, 'Asia/Tokyo') + 7 > eomonth('1970-01-05')",
+        "s like 'b%c'",
+        "left(s, 1) == lower('B')",
+        "s ilike '%a%'; n % 2 == 0; n * n < 9; x > 3",
     ] {
-        assert!(
-            excludes(&Formula::parse(text, &FormulaLimits::default()).unwrap(), &[[1; 6], [2; 6], [5; 6]]),
-            "{text}"
-        );
+        let conjuncts =
+            Vec::from_iter(text.split(';').map(|own| Formula::parse(own, &FormulaLimits::default()).unwrap()));
+        assert!(excludes(&conjuncts, &[[1; 6], [2; 6], [5; 6]]), "{text}");
     }
 }
