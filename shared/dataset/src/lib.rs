@@ -34,7 +34,7 @@ pub use storage::SharedStorage;
 pub use temporary::{memory_file, scratch_file, temporary_table, write_table};
 pub use write::{
     DatasetWriter, EnumColumns, OutputTarget, PendingCommit, PrecisionCheck, RunOrigin, RunWatch, TableOrigin,
-    WorkerRun, WriteOptions, copied_group_rows, is_dir, output_file_warning, split,
+    WorkerRun, WriteOptions, copied_group_rows, is_dir, output_file_warning, sink_advisories, split,
 };
 
 // Aliases that are kept for backward compatibility.

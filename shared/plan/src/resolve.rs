@@ -10,7 +10,7 @@ use quipu_calc::formula::Conjuncts;
 use quipu_calc::program::JobProgram;
 use quipu_calc::totals::{has_earlier_pass, with_placeholders};
 use quipu_calc::windows::reads_row_number;
-use quipu_dataset::{DatasetVersion, TableUse, copied_group_rows};
+use quipu_dataset::{DatasetVersion, TableUse, copied_group_rows, sink_advisories};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{JobKind, JobSpec, Scalar, TableSchema};
@@ -128,7 +128,8 @@ impl TableOpener {
         usage
     }
 
-    /// Adds to `spec` the information about the input tables that workers need in order to write the job's output.
+    /// Adds to `spec` the information about the input tables that workers need in order to write the job's output,
+    /// and reports columns of that output that other programs would misread.
     pub(crate) fn fit_sink(&self, spec: &mut JobSpec, tables: &JobTables) {
         let (Some(sink), dirs) = (&spec.sink, &self.storage.folders) else { return };
         if spec.commit.is_some_and(|commit| commit.mode.replaces_rows()) {
@@ -136,6 +137,10 @@ impl TableOpener {
         }
         if let Some(table) = &tables.table {
             table.type_empty_columns(spec, &self.storage, &self.limits.formula);
+        }
+        let table = tables.table.as_deref();
+        for text in sink_advisories(spec, table, &self.storage, &self.limits.formula) {
+            self.observer.advise(&text);
         }
         spec.copied_group_rows = copied_group_rows(spec, dirs, &self.limits.formula);
     }

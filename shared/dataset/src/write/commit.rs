@@ -13,7 +13,7 @@ use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::may_append;
 use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{CommitMode, DatasetFile, DatasetRead, directory_of, run_of};
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 
 /// The maximum number of manifest writes without a response from the object store, after which the commit gives up.
@@ -43,8 +43,9 @@ impl DatasetWriter {
         if self.mode != CommitMode::Overwrite {
             warnings.advisories.extend(dir.hide_restored(&manifest, &nearby.visible, &private)?);
         }
-        warnings.advisories.extend(self.column_warning(&manifest));
-        warnings.precision = self.precision_check(&manifest);
+        let (advisories, check) = self.review_columns(&manifest);
+        warnings.advisories.extend(advisories);
+        warnings.precision = check;
         // Workers test conditional writes themselves. If this client were killed during that test, no job would exist
         // to remove the test's object.
         if self.options.direct && !self.is_on_worker {
@@ -69,46 +70,6 @@ impl DatasetWriter {
             return Err(error);
         }
         Ok(())
-    }
-
-    /// Returns a warning if this run's columns, or the types of its partition columns, differ from the latest run's.
-    /// Readers will get the rows of both runs together.
-    fn column_warning(&self, manifest: &Manifest) -> Option<String> {
-        if !keeps_rows(self.mode) || self.is_on_worker {
-            return None;
-        }
-        let latest = manifest.runs.iter().rfind(|run| run.has_rows())?;
-        let (root, old, new) = (&self.dir.root, &latest.columns, self.planned_types(self.typed_program().as_ref()));
-        if old.is_empty() || new.is_empty() {
-            return None;
-        }
-        let is_in = |name: &str, columns: &BTreeMap<String, String>| columns.keys().any(|own| same_name(own, name));
-        // The manifest's `columns` map omits binary columns, so look for them in `types`. The new run may append a
-        // Parquet `ENUM` column to a binary column of the same name.
-        let has_bytes = |name: &str| latest.types.iter().any(|(own, ty)| same_name(own, name) && ty.contains("Binary"));
-        let is_in_both = |name: &str| is_in(name, &new) && (is_in(name, old) || has_bytes(name));
-        if self.has_file_column(old)
-            && self.has_file_column(&new)
-            && let Some(name) = old.keys().chain(new.keys()).find(|name| !is_in_both(name))
-        {
-            return Some(format!(
-                "the column {name:?} is missing either from the new rows or from {root}; Quipu reads null there, but other \
-                 readers may fail; give both the same columns"
-            ));
-        }
-        let is_text = |columns: &BTreeMap<String, String>, name: &str| columns.get(name).map(|ty| ty == "string");
-        let (_, name) = self.splitter.partition_by.iter().enumerate().find(|(level, name)| {
-            // The type of a column without values is only a guess.
-            let with_values = manifest.runs.iter().rfind(|run| !run.partition_texts(*level, name).is_empty());
-            !self.empty_columns.contains(name)
-                && with_values
-                    .and_then(|run| is_text(&run.columns, name))
-                    .is_some_and(|old| Some(old) != is_text(&new, name))
-        })?;
-        Some(format!(
-            "the partition column {name:?} is text either in the new rows or in {root}, so one value may get two \
-             directories; --types gives both the same type"
-        ))
     }
 
     /// Returns a predicate that tells, from a file's relative path, whether this commit replaces a file of unknown types.

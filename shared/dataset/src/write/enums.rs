@@ -94,7 +94,7 @@ pub(super) fn stored_types(dir: &DatasetDir, run: Option<&str>) -> Result<Stored
 
 /// Returns `column` with its `ENUM` type changed to binary if the `stored` types are compatible with binary but not
 /// with text. Otherwise returns it unchanged.
-fn as_stored(column: &FieldRef, stored: &StoredTypes) -> FieldRef {
+pub(super) fn as_stored(column: &FieldRef, stored: &StoredTypes) -> FieldRef {
     let as_bytes = enums_as_bytes(column);
     let (text, bytes) = (type_name(column.data_type()), type_name(as_bytes.data_type()));
     let needs_bytes = stored.iter().any(|(name, old)| {

@@ -4,13 +4,13 @@
 
 mod commit;
 mod direct;
+mod drift;
 mod empty;
 mod enums;
 mod late;
 mod notation;
 mod overlap;
 mod partitions;
-mod precision;
 mod repeat;
 mod run_files;
 pub mod split;
@@ -18,10 +18,10 @@ mod text_file;
 mod text_types;
 
 pub use direct::{WorkerRun, copied_group_rows};
+pub use drift::{PrecisionCheck, sink_advisories};
 pub use enums::EnumColumns;
 pub use late::RunWatch;
 pub use overlap::output_file_warning;
-pub use precision::PrecisionCheck;
 pub use repeat::{RunOrigin, TableOrigin};
 
 use crate::dir::layout::{PRIVATE_DIR, absolute, staged_path};
@@ -80,6 +80,12 @@ fn plain_directory(location: &str) -> io::Result<String> {
         None => path,
     };
     Ok(format!("{}/", plain.to_str().ok_or(io::ErrorKind::InvalidFilename)?.trim_end_matches('/')))
+}
+
+/// Compiles a job for Parquet output, whose header has the type of each column.
+fn typed_program(spec: &JobSpec, limits: &FormulaLimits) -> Option<JobProgram> {
+    let spec = JobSpec { format: RowFormat::Parquet, sink: None, ..spec.clone() };
+    JobProgram::compile(&spec, limits, TierChoice::Auto).ok()
 }
 
 /// Returns the result bytes that a job produces if it has no rows.
@@ -398,20 +404,14 @@ impl DatasetWriter {
         self.write_files(Read::chain(&header[..], results))
     }
 
-    /// Compiles the job for Parquet output, whose header has the type of each column.
-    fn typed_program(&self) -> Option<JobProgram> {
-        let spec = JobSpec { format: RowFormat::Parquet, sink: None, ..self.spec.clone() };
-        JobProgram::compile(&spec, &self.limits, TierChoice::Auto).ok()
-    }
-
     /// Records the types and spellings of the run's columns.
     fn plan_columns(&mut self) {
-        let program = self.typed_program();
+        let program = typed_program(&self.spec, &self.limits);
         self.run.columns = self.planned_types(program.as_ref());
         self.run.spellings = program.map(|program| self.planned_spellings(&program)).unwrap_or_default();
     }
 
-    /// Returns the formula type of each output column of the [`Self::typed_program`]. Groups that are written as text
+    /// Returns the formula type of each output column of the [`typed_program`]. Groups that are written as text
     /// have types only for their partition columns, and readers infer the others.
     fn planned_types(&self, program: Option<&JobProgram>) -> BTreeMap<String, String> {
         let header = program.and_then(|program| empty_results(program).ok());

@@ -1,0 +1,285 @@
+//! Warns if other programs would misread a run's files: because their schema differs from that of the dataset's other
+//! files, or because of a partition column. Quipu unites schemas, but most programs apply that of the first file.
+//!
+//! All of these warnings are advisories, because the harm depends on the reader, the values and the order of the files.
+
+use super::enums::{as_stored, keeps_rows};
+use super::split::{column_types, schema_of, type_name};
+use super::{DatasetWriter, UntypedColumns, empty_results, typed_program};
+use crate::dir::layout::is_final_path;
+use crate::dir::{DatasetDir, DatasetRun, Manifest};
+use crate::{OpenDataset, SharedStorage};
+use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use quipu_calc::table::columnar::{ColumnarFile, Source, same_name, with_categoricals};
+use quipu_calc::totals::with_placeholders;
+use quipu_node::objects::is_url;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{JobSpec, RowFormat, TableFormat};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The columns that a run's files store.
+struct FileSchema {
+    /// The Arrow type of each column. It is `None` in text.
+    types: BTreeMap<String, Option<String>>,
+    /// The categorical columns, if they are known.
+    categoricals: Option<BTreeSet<String>>,
+}
+
+impl FileSchema {
+    fn new(run: &DatasetRun, manifest: &Manifest, categoricals: Option<BTreeSet<String>>) -> Self {
+        let mut types: BTreeMap<_, _> = match manifest.format {
+            RowFormat::Parquet => run.types.iter().map(|(name, ty)| (name.clone(), Some(ty.clone()))).collect(),
+            _ => run.columns.keys().map(|name| (name.clone(), None)).collect(),
+        };
+        types.retain(|name, _| manifest.partition_by.iter().all(|key| key.trim() != name.trim()));
+        Self { types, categoricals }
+    }
+
+    fn committed(run: &DatasetRun, manifest: &Manifest, dir: &DatasetDir) -> Self {
+        Self::new(run, manifest, read_categoricals(run, dir))
+    }
+
+    /// Describes the first difference from a run in `manifest` that has rows.
+    fn drift(&self, manifest: &Manifest, dir: &DatasetDir) -> Option<String> {
+        let mut seen = BTreeSet::new();
+        let runs = manifest.runs.iter().rev().filter(|run| run.has_rows() && seen.insert((&run.types, &run.columns)));
+        let difference =
+            runs.map(|run| Self::committed(run, manifest, dir)).find_map(|old| self.difference(&old, &dir.root))?;
+        Some(format!(
+            "{difference}; Quipu reads both, but other programs may fail or get wrong values; give both the same \
+             columns and types"
+        ))
+    }
+
+    fn difference(&self, old: &Self, root: &str) -> Option<String> {
+        if self.types.is_empty() || old.types.is_empty() {
+            return None;
+        }
+        old.types.keys().chain(self.types.keys()).find_map(|name| {
+            let (before, after) = match (old.types.get(name), self.types.get(name)) {
+                (Some(Some(before)), Some(Some(after))) if !are_alike_by_name(before, after) => {
+                    (before.clone(), after.clone())
+                }
+                (Some(_), Some(_)) => {
+                    let (before, after) = (old.encoding(name)?, self.encoding(name)?);
+                    (before != after).then(|| (before.into(), after.into()))?
+                }
+                (Some(_), None) => {
+                    let respelled = self.types.keys().find(|own| same_name(own, name) && !old.types.contains_key(*own));
+                    ("present".into(), respelled.map_or("missing".into(), |own| format!("spelled {own:?}")))
+                }
+                (None, _) => ("missing".into(), "present".into()),
+            };
+            Some(format!("the column {name:?} is {before} in {root}, and {after} in the new rows"))
+        })
+    }
+
+    fn encoding(&self, column: &str) -> Option<&'static str> {
+        Some(if self.categoricals.as_ref()?.contains(column) { "categorical" } else { "plain text" })
+    }
+}
+
+fn categoricals(schema: &Schema) -> BTreeSet<String> {
+    let fields = with_categoricals(schema).map(|schema| schema.fields).unwrap_or_default();
+    let encoded = fields.iter().filter(|field| matches!(field.data_type(), DataType::Dictionary(..)));
+    encoded.map(|field| field.name().clone()).collect()
+}
+
+/// Reads the categoricals from the footer of a run's local Parquet file, because the manifest records them as strings.
+fn read_categoricals(run: &DatasetRun, dir: &DatasetDir) -> Option<BTreeSet<String>> {
+    if is_url(&dir.root) || !run.types.values().any(|ty| ty.contains("Utf8")) {
+        return None;
+    }
+    let path = dir.at(&run.files.first().filter(|file| is_final_path(&file.path))?.path);
+    let source = Source::file(dir.dirs.open(None, path.as_ref()).ok()?).ok()?;
+    Some(categoricals(ColumnarFile::open(TableFormat::Parquet, source).ok()?.types()))
+}
+
+fn are_alike_by_name(one: &str, other: &str) -> bool {
+    one == other || one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| are_alike(&one, &other))
+}
+
+/// Returns whether two types are equal, apart from their layout in memory and the order of struct fields.
+fn are_alike(one: &DataType, other: &DataType) -> bool {
+    use DataType as T;
+    let alike = |one: &Field, other: &Field| are_alike(one.data_type(), other.data_type());
+    match (one, other) {
+        (T::Utf8 | T::LargeUtf8 | T::Utf8View, T::Utf8 | T::LargeUtf8 | T::Utf8View)
+        | (T::Binary | T::LargeBinary | T::BinaryView, T::Binary | T::LargeBinary | T::BinaryView) => true,
+        (
+            T::Decimal32(a, b) | T::Decimal64(a, b) | T::Decimal128(a, b) | T::Decimal256(a, b),
+            T::Decimal32(c, d) | T::Decimal64(c, d) | T::Decimal128(c, d) | T::Decimal256(c, d),
+        ) => (a, b) == (c, d),
+        (T::Timestamp(unit, Some(one)), T::Timestamp(other_unit, Some(other))) => {
+            unit == other_unit && one.replace("+00:00", "UTC") == other.replace("+00:00", "UTC")
+        }
+        (T::List(one) | T::LargeList(one), T::List(other) | T::LargeList(other)) => alike(one, other),
+        (T::FixedSizeList(one, len), T::FixedSizeList(other, other_len)) => len == other_len && alike(one, other),
+        // Writers give different names to the key and the value.
+        (T::Map(one, _), T::Map(other, _)) => match (one.data_type(), other.data_type()) {
+            (T::Struct(one), T::Struct(other)) => one.iter().zip(other).all(|(one, other)| alike(one, other)),
+            _ => false,
+        },
+        (T::Struct(one), T::Struct(other)) => {
+            // pyarrow fails on a null in a field that the first file requires.
+            let has = |field: &Field| {
+                let found = other.find(field.name());
+                found.is_some_and(|(_, own)| own.is_nullable() == field.is_nullable() && alike(own, field))
+            };
+            one.len() == other.len() && one.iter().all(|field| has(field))
+        }
+        _ => one == other,
+    }
+}
+
+/// The output of a job that has not run yet.
+struct PlannedRun {
+    schema: SchemaRef,
+    /// The formula type of each column.
+    columns: BTreeMap<String, String>,
+}
+
+impl PlannedRun {
+    fn new(spec: &JobSpec, limits: &FormulaLimits) -> Option<Self> {
+        let header = empty_results(&typed_program(spec, limits)?).ok()?;
+        Some(Self { schema: schema_of(&header).ok()?, columns: column_types(&header).ok()? })
+    }
+
+    fn drift(&self, manifest: &Manifest, dir: &DatasetDir) -> Option<String> {
+        let stored = manifest.runs.iter().flat_map(|run| run.types.clone()).collect();
+        let fields = self.schema.fields().iter().map(|field| as_stored(field, &stored));
+        let types = fields.map(|field| (field.name().clone(), type_name(field.data_type()))).collect();
+        let run = DatasetRun { types, columns: self.columns.clone(), ..DatasetRun::default() };
+        FileSchema::new(&run, manifest, Some(categoricals(&self.schema))).drift(manifest, dir)
+    }
+
+    fn partition_name_warning(&self, key: &str) -> Option<String> {
+        let mut names = self.schema.fields().iter().map(|field| field.name());
+        let harm = if key.starts_with('_') {
+            "begins with an underscore, so pyarrow and pandas skip its directories and read no rows".into()
+        } else {
+            self.schema.column_with_name(key)?;
+            let twin = names.find(|name| *name != key && name.eq_ignore_ascii_case(key))?;
+            format!("differs only in case from the column {twin:?}, so DuckDB reads them as one")
+        };
+        Some(format!("the partition column {key:?} {harm}; --rename gives it another name"))
+    }
+
+    /// `untyped` names the columns without values, whose types are only guesses.
+    fn partition_type_warning(&self, manifest: &Manifest, root: &str, untyped: &[String]) -> Option<String> {
+        let is_text = |columns: &BTreeMap<String, String>, name: &str| columns.get(name).map(|ty| ty == "string");
+        let (_, name) = manifest.partition_by.iter().enumerate().find(|(level, name)| {
+            let with_values = manifest.runs.iter().rfind(|run| !run.partition_texts(*level, name).is_empty());
+            let old = with_values.and_then(|run| is_text(&run.columns, name));
+            !untyped.contains(name) && old.zip(is_text(&self.columns, name)).is_some_and(|(old, new)| old != new)
+        })?;
+        Some(format!(
+            "the partition column {name:?} is text either in the new rows or in {root}, so one value may get two \
+             directories; --types gives both the same type"
+        ))
+    }
+}
+
+/// A warning that applies only if a run writes rows, and keeps rows of another schema. Its commit decides both.
+pub struct PrecisionCheck {
+    dir: DatasetDir,
+    run: String,
+}
+
+impl PrecisionCheck {
+    /// Returns the warning, if any. Call it after the commit. This method blocks.
+    pub fn warning(&self) -> Option<String> {
+        let mut manifest = self.dir.manifest().ok()?.manifest;
+        let own = manifest.run_like(&self.run).filter(|run| run.has_rows())?.clone();
+        manifest.runs.retain(|run| run.id != own.id);
+        FileSchema::committed(&own, &manifest, &self.dir).drift(&manifest, &self.dir)
+    }
+}
+
+impl DatasetWriter {
+    /// Returns the advisories about the partition columns, and the check to make after the commit.
+    pub(super) fn review_columns(&self, manifest: &Manifest) -> (Vec<String>, Option<PrecisionCheck>) {
+        let extends = keeps_rows(self.mode) && manifest.runs.iter().any(DatasetRun::has_rows);
+        let (keys, mut advisories) = (&self.splitter.partition_by, Vec::new());
+        if self.is_on_worker || (!extends && keys.is_empty()) {
+            return (advisories, None);
+        }
+        let planned = PlannedRun::new(&self.spec, &self.limits);
+        if let Some(planned) = &planned {
+            advisories.extend(keys.iter().filter_map(|key| planned.partition_name_warning(key)));
+            if extends {
+                advisories.extend(planned.partition_type_warning(manifest, &self.dir.root, &self.empty_columns));
+            }
+        }
+        // A run that is known to match need not read the manifest again.
+        let may_drift = extends && planned.is_none_or(|planned| planned.drift(manifest, &self.dir).is_some());
+        (advisories, may_drift.then(|| PrecisionCheck { dir: self.dir.clone(), run: self.run.id.clone() }))
+    }
+
+    /// Takes the check to make after the commit, if the run may have another schema than the dataset.
+    pub fn take_precision_check(&mut self) -> Option<PrecisionCheck> {
+        self.warnings.precision.take()
+    }
+}
+
+/// Returns the advisories about the columns that a job over `table` writes to its sink, for a job that no client
+/// follows. They are compared with the dataset only in a directory that `storage` can read. This function blocks.
+pub fn sink_advisories(
+    spec: &JobSpec,
+    table: Option<&OpenDataset>,
+    storage: &SharedStorage,
+    limits: &FormulaLimits,
+) -> Vec<String> {
+    let Some(sink) = &spec.sink else { return Vec::new() };
+    let dir = DatasetDir::for_reader(&sink.folder, storage);
+    let compares = spec.commit.is_some_and(|commit| keeps_rows(commit.mode))
+        && table.is_none_or(|table| table.has_rows)
+        && !is_url(&sink.folder)
+        && storage.check_input(&sink.folder).is_ok();
+    let mut advisories = Vec::new();
+    if (compares || !sink.partition_by.is_empty())
+        && let Ok((job, _)) = with_placeholders(spec, limits)
+        && let Some(planned) = PlannedRun::new(&JobSpec { sort: Vec::new(), limit: None, ..job }, limits)
+    {
+        advisories.extend(sink.partition_by.iter().filter_map(|key| planned.partition_name_warning(key)));
+        if compares
+            && let Ok(manifest) = dir.manifest().map(|seen| seen.manifest)
+            && (manifest.format, &manifest.partition_by) == (spec.format, &sink.partition_by)
+        {
+            let untyped = table.map(UntypedColumns::new).unwrap_or_default();
+            advisories.extend(planned.partition_type_warning(&manifest, &dir.root, &untyped.names));
+            advisories.extend(planned.drift(&manifest, &dir));
+        }
+    }
+    advisories
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_layout_and_field_order_may_differ() {
+        for (one, other, expected) in [
+            ("Decimal128(9, 1)", "Decimal128(9, 3)", false),
+            ("Decimal128(3, 2)", "Decimal128(6, 2)", false),
+            ("Decimal128(9, 1)", "Decimal64(9, 1)", true),
+            ("Duration(s)", "Duration(ms)", false),
+            (r#"Timestamp(ms, "UTC")"#, r#"Timestamp(ns, "UTC")"#, false),
+            (r#"Timestamp(ms, "UTC")"#, r#"Timestamp(ms, "+01:00")"#, false),
+            (r#"Timestamp(ms, "UTC")"#, r#"Timestamp(ms, "+00:00")"#, true),
+            ("Int32", "Int64", false),
+            ("UInt32", "Int32", false),
+            ("Utf8", "Null", false),
+            ("List(Null)", "List(Utf8)", false),
+            ("List(Utf8)", "LargeList(non-null Utf8View, field: 'element')", true),
+            (r#"Struct("a": Float32)"#, r#"Struct("a": Float64)"#, false),
+            (r#"Struct("a": Int8)"#, r#"Struct("a": non-null Int8)"#, false),
+            (r#"Struct("a": Int8)"#, r#"Struct("a": Int8, "b": Utf8)"#, false),
+            (r#"Struct("b": Utf8, "a": Int8)"#, r#"Struct("a": Int8, "b": Utf8)"#, true),
+        ] {
+            let (one, other) = (one.parse().unwrap(), other.parse().unwrap());
+            assert_eq!([are_alike(&one, &other), are_alike(&other, &one)], [expected; 2], "{one}, {other}");
+        }
+    }
+}
