@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A key that sorts after every numeric key.
-const ABOVE_ALL: [u8; 9] = [0xff; 9];
+pub(crate) const ABOVE_ALL: [u8; 9] = [0xff; 9];
 
 pub trait Reads {
     fn kv(&self) -> &dyn Kv;

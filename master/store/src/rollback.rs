@@ -1,8 +1,8 @@
 //! Prepares a store that may lack its latest commands, after a restore, a lost quorum or an accepted loss.
 
 use crate::kv::Writes;
-use crate::reads::Reads;
-use crate::record::{JobRecord, META_KEY, Meta, OutputState, Table, encode, job_key};
+use crate::reads::{ABOVE_ALL, Reads};
+use crate::record::{JobRecord, META_KEY, Meta, OutputState, Table, decode, encode, job_key, last_number};
 use crate::{Opened, StoreError};
 use quipu_net::spec_json::SpecJson;
 use quipu_spec::ids::JobId;
@@ -16,12 +16,15 @@ pub struct UnfinishedWrite {
 }
 
 impl Opened {
-    /// Returns the unfinished jobs whose workers commit to a dataset.
+    /// Returns the unfinished jobs whose workers commit to a dataset. Corrupt records are skipped, so that they do not
+    /// stop a recovery; verification reports them.
     pub fn unfinished_writes(&self) -> Result<Vec<UnfinishedWrite>, StoreError> {
         let (mut unfinished, mut writes) = (Vec::new(), Vec::new());
-        self.jobs(&mut |job, record| {
-            unfinished.extend((!record.state.is_final()).then_some(job));
-            true
+        self.kv().scan(Table::Jobs, &[], &ABOVE_ALL, &mut |key, value| {
+            if decode::<JobRecord>(Table::Jobs, value).is_ok_and(|record| !record.state.is_final()) {
+                unfinished.push(JobId(last_number(key)));
+            }
+            Ok(true)
         })?;
         for job in unfinished {
             let spec = self.spec(job)?.and_then(|json| JobSpec::from_json(&json).ok());

@@ -5,7 +5,7 @@ use crate::backup::{export, import};
 use crate::kv::Writes;
 use crate::progress::Progress;
 use crate::reads::Reads;
-use crate::record::{META_KEY, Table, encode, job_key, pair_key};
+use crate::record::{META_KEY, OutputState, Table, encode, job_key, pair_key};
 use crate::verify::{compact, stats, verify};
 use crate::{Layout, StoreError};
 use std::collections::BTreeMap;
@@ -302,4 +302,40 @@ fn accepting_data_loss_gives_the_store_a_new_id() {
     let opened = Opened::on_disk(&data_dir).expect("opens again");
     assert_eq!(opened.meta.id.to_string(), accepted.store);
     assert!(opened.kv().get(Table::Meta, META_KEY).expect("read").is_some());
+}
+
+/// Returns a data directory in which the record of job 1 is corrupt, and job 2 is an unfinished write.
+fn with_corrupt_job() -> (tempfile::TempDir, PathBuf) {
+    let dir = tmpfs_dir();
+    let data_dir = dir.path().join("data");
+    decide(&open(&data_dir), vec![submit(real_job(None)), submit(writing_job())]);
+    tamper(&data_dir, Table::Jobs, &job_key(JobId(1)), Some(vec![1, 99]));
+    (dir, data_dir)
+}
+
+fn writing_job() -> NewJob {
+    let spec = r#"{"kind":{"eval":{"formulas":["1"]}},"sink":{"folder":"/d/","run":""},"commit":{"mode":"append"}}"#;
+    NewJob { spec: spec.into(), ..new_job(None) }
+}
+
+fn output_of(store: &impl Reads, job: JobId) -> Option<OutputState> {
+    store.job(job).expect("read").expect("exists").output
+}
+
+#[test]
+fn corrupt_job_does_not_stop_an_import() {
+    let (dir, data_dir) = with_corrupt_job();
+    let (file, restored) = (dir.path().join("backup.tar"), dir.path().join("restored"));
+    export(&data_dir, &file).expect("exported");
+    import(&file, &restored).expect("imported");
+    assert_eq!(output_of(&open(&restored), JobId(2)), Some(OutputState::Committing));
+}
+
+#[test]
+fn corrupt_job_does_not_stop_accepting_a_loss() {
+    let (_dir, data_dir) = with_corrupt_job();
+    Opened::on_disk(&data_dir).expect("opens").mark.as_mut().expect("a mark").set(100).expect("written");
+    let report = verify(&data_dir, true).expect("accepted");
+    assert!(report.problems[0].starts_with("job 1: the store is damaged"), "{report:?}");
+    assert_eq!(output_of(&open(&data_dir), JobId(2)), Some(OutputState::Committing));
 }
