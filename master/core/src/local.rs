@@ -179,6 +179,7 @@ impl LocalMaster {
                 result: None,
                 verified: None,
                 estimates: None,
+                committed_rows: None,
             })));
         }
         self.store.decide(commands).await.map(drop)

@@ -265,6 +265,9 @@ pub struct Conclusion {
     /// The results that are estimates, if any. Older commands lack this field.
     #[serde(deserialize_with = "super::record::default_at_end")]
     pub estimates: Option<ResultEstimates>,
+    /// The rows of a job that an abort found committed. After a restore, the job log may lack its shards.
+    #[serde(deserialize_with = "super::record::default_at_end")]
+    pub committed_rows: Option<u64>,
 }
 
 /// Shards of a job that were executed twice with the same result.

@@ -115,6 +115,7 @@ pub fn conclude(job: u64, epoch: Epoch, state: JobState) -> Command {
         result: (state == JobState::Succeeded).then_some(result),
         verified: None,
         estimates: None,
+        committed_rows: None,
     }))
 }
 

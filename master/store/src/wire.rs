@@ -26,6 +26,7 @@ pub fn level_of(command: &Command) -> u32 {
         Command::AddFunction(_) | Command::RemoveFunction { .. } | Command::RunAgain { .. } => 2,
         Command::Complete(done) if matches!(done.output, OutputRecord::Run(_)) => RUNS_LEVEL,
         Command::AddChunk(_) => RUNS_LEVEL,
+        Command::Conclude(end) if end.committed_rows.is_some() => PLANNING_LEVEL,
         Command::Conclude(end) if matches!(end.result, Some(ResultHead::Chunks(_))) => CHUNKS_LEVEL,
         Command::RecordMounts(_) | Command::SetOutput { .. } => 5,
         Command::Plan(_) => PLANNING_LEVEL,

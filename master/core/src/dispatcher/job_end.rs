@@ -173,6 +173,7 @@ impl JobEnd {
             result: self.result.clone(),
             verified,
             estimates: Some(self.estimates.clone()).filter(|estimates| !estimates.is_empty()),
+            committed_rows: None,
         }))
     }
 

@@ -199,6 +199,7 @@ impl StateMachine {
                 result: None,
                 verified: None,
                 estimates: None,
+                committed_rows: None,
             })),
         };
         match (self.decide(command), record) {

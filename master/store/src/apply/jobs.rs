@@ -132,7 +132,8 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
     record.error = end.error;
     record.estimates = end.estimates;
     record.ended_at_ms = Some(applier.now_ms());
-    record.rows_done = progress.rows();
+    let committed_rows = end.committed_rows.map_or(0, |rows| record.rows_total.unwrap_or(rows));
+    record.rows_done = progress.rows().max(committed_rows);
     record.shards_done = progress.shards;
     (record.rows_failed, record.row_errors) = match end.only_row {
         None => (progress.failed, progress.errors),

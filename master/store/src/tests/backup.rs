@@ -339,3 +339,18 @@ fn corrupt_job_does_not_stop_accepting_a_loss() {
     assert!(report.problems[0].starts_with("job 1: the store is damaged"), "{report:?}");
     assert_eq!(output_of(&open(&data_dir), JobId(2)), Some(OutputState::Committing));
 }
+
+#[test]
+fn committed_job_has_rows_without_recorded_shards() {
+    let dir = tmpfs_dir();
+    let store = open(dir.path());
+    let epoch = lead(&store);
+    for (job, rows_total, expected) in [(1, None, 6), (2, Some(9), 9)] {
+        let mut new = writing_job();
+        new.facts.rows_total = rows_total;
+        let Command::Conclude(mut end) = conclude(job, epoch, JobState::Succeeded) else { panic!("a conclusion") };
+        end.committed_rows = Some(6);
+        decide(&store, vec![submit(new), Command::Conclude(end)]);
+        assert_eq!(store.job(JobId(job)).expect("read").expect("exists").rows_done, expected);
+    }
+}

@@ -292,6 +292,7 @@ fn commands() -> Vec<Command> {
             result: Some(ResultHead::Document(Bytes::from_static(b"{}"))),
             verified: Some(VerifiedCounts { job, shards: 2, alone: 1 }),
             estimates: None,
+            committed_rows: None,
         })),
         Command::Postpone { job, epoch, not_before_ms: 9, error: error_record(ErrorKind::Busy) },
         Command::Release { job },
@@ -388,7 +389,7 @@ fn log_entries_match_golden_bytes() {
 fn old_conclude_command_without_estimates_is_decoded() {
     let command = commands().into_iter().find(|command| matches!(command, Command::Conclude(_))).expect("one of each");
     let bytes = postcard::to_extend(&command, Vec::<u8>::new()).expect("in memory");
-    assert_eq!(postcard::from_bytes(&bytes[..bytes.len() - 1]), Ok(command));
+    assert_eq!(postcard::from_bytes(&bytes[..bytes.len() - 2]), Ok(command));
 }
 
 #[test]

@@ -15,12 +15,19 @@ use quipu_net::tasks;
 use quipu_net::wire::Lease;
 use quipu_scheduler::storage::StorageEvent;
 use quipu_scheduler::{JobOutcome, Millis, SchedulerEvent};
+use quipu_spec::dataset::ShardFiles;
 use quipu_spec::ids::JobId;
 use quipu_spec::stage::Stage;
 use quipu_spec::storage::COMMITTED_HINT;
 use ractor::ActorProcessingErr;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Returns the number of rows in the list of files that an abort found committed.
+fn rows_in(file_list: &[u8]) -> u64 {
+    let ShardFiles { files, .. } = serde_json::from_slice(file_list).unwrap_or_default();
+    files.iter().map(|file| file.rows).fold(0, u64::saturating_add)
+}
 
 impl DispatcherState {
     /// Reads the states of jobs' output files that earlier leaders have recorded. Call it before any job is scheduled.
@@ -208,11 +215,18 @@ impl DispatcherState {
     fn release_end(&mut self, job: JobId, end: HeldEnd) {
         let Some(JobPhase::Concluding(pending)) = self.phases.get(job) else { return };
         let mut job_end = pending.job_end.clone();
+        let mut committed_rows = None;
         match (end, &mut job_end.error) {
             (HeldEnd::Committed(files), _) => {
                 let entry = self.ctx.job(job);
                 // Ignore a quota error: the rows are already committed to the dataset, so the job must not fail.
                 let _ = entry.as_ref().map(|entry| entry.results.charge_document(files.len() as u64));
+                let rows = entry.as_ref().and_then(|entry| entry.view().rows_total).unwrap_or_else(|| rows_in(&files));
+                if let Some(entry) = &entry {
+                    entry.update(|view| view.rows_done = view.rows_done.max(rows));
+                }
+                // An older master would not apply the count.
+                committed_rows = self.ctx.store().check_planning().is_ok().then_some(rows);
                 let estimates = entry.map(|entry| entry.view().estimates).unwrap_or_default();
                 let result = Some(ResultHead::Document(files));
                 job_end = JobEnd { state: JobState::Succeeded, error: None, result, only_row: None, estimates };
@@ -227,7 +241,10 @@ impl DispatcherState {
             }
             _ => {}
         }
-        let command = job_end.command(&self.ctx, job);
+        let mut command = job_end.command(&self.ctx, job);
+        if let Command::Conclude(conclusion) = &mut command {
+            conclusion.committed_rows = committed_rows;
+        }
         self.record_end(job, job_end, command);
     }
 
