@@ -2,11 +2,17 @@
 
 use crate::kv::Writes;
 use crate::reads::{ABOVE_ALL, Reads};
-use crate::record::{JobRecord, META_KEY, Meta, OutputState, Table, decode, encode, job_key, last_number};
+use crate::record::{
+    JobRecord, META_KEY, Meta, OutputState, ROLLBACK_KEY, Table, decode, encode, job_key, last_number,
+};
 use crate::{Opened, StoreError};
 use quipu_net::spec_json::SpecJson;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::JobSpec;
+
+/// The end of the error of a job that [may be a repeat](JobRecord::may_be_repeat).
+pub const REPEAT_HINT: &str = "; this run was due before the job log was restored, so if it writes a dataset, the rows \
+                               may be committed";
 
 /// An unfinished job whose workers commit to a dataset.
 pub struct UnfinishedWrite {
@@ -43,6 +49,7 @@ impl Opened {
         let head: Meta = self.head().restored(now_ms);
         self.set_head(head);
         let mut writes = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&head).into()))]);
+        writes.insert((Table::Pauses, ROLLBACK_KEY.to_vec()), Some(encode(&now_ms).into()));
         for UnfinishedWrite { job, mut record, .. } in self.unfinished_writes()? {
             let was_due = record.not_before_ms.is_none_or(|at_ms| at_ms <= now_ms);
             if was_due && matches!(record.output, None | Some(OutputState::Staged)) {

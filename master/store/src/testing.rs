@@ -58,6 +58,7 @@ pub fn job_record(state: JobState) -> JobRecord {
         estimates: None,
         output: None,
         totals: None,
+        may_be_repeat: false,
     }
 }
 

@@ -4,6 +4,7 @@ use super::{Applier, schedules};
 use crate::StoreError;
 use crate::command::CommandOutcome;
 use crate::record::{ErrorRecord, JobRecord, OutputState, Table, job_key, last_number, pair_key};
+use crate::rollback::REPEAT_HINT;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_spec::ids::JobId;
 use quipu_spec::job::DependencyEnd;
@@ -33,7 +34,7 @@ pub(super) fn settle(applier: &mut Applier<'_>, ended: JobId, succeeded: bool) -
             record.fixed.after.iter().any(|other| other.job == ended && other.on == DependencyEnd::Success);
         if wants_success && !succeeded {
             record.state = JobState::Failed;
-            let mut error = dependency_failed(ended);
+            let mut error = dependency_failed(ended, record.may_be_repeat);
             if record.output == Some(OutputState::Committing) {
                 error.message += "; the rows may be committed, if the job ran before the job log was restored";
             }
@@ -70,6 +71,8 @@ pub(super) fn settle_ended(applier: &mut Applier<'_>, job: JobId) -> Result<Comm
     Ok(CommandOutcome::Done)
 }
 
-pub(super) fn dependency_failed(job: JobId) -> ErrorRecord {
-    ServiceError::new(Code::DependencyFailed, format!("job {job}, which this one waited for, did not succeed")).into()
+pub(super) fn dependency_failed(job: JobId, may_be_repeat: bool) -> ErrorRecord {
+    let hint = if may_be_repeat { REPEAT_HINT } else { "" };
+    ServiceError::new(Code::DependencyFailed, format!("job {job}, which this one waited for, did not succeed{hint}"))
+        .into()
 }

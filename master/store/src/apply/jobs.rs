@@ -5,8 +5,8 @@ use crate::StoreError;
 use crate::command::{CommandOutcome, Conclusion, NewJob};
 use crate::progress::Progress;
 use crate::record::{
-    ErrorRecord, JobRecord, KeyRecord, NoticeRecord, OutputState, PAUSED_QUEUE_KEY, ResultHead, ShardRecord, Table,
-    TotalsLink, VerifiedRecord, encode, job_key, pair_key, planned_spec_key,
+    ErrorRecord, JobRecord, KeyRecord, NoticeRecord, OutputState, PAUSED_QUEUE_KEY, ROLLBACK_KEY, ResultHead,
+    ShardRecord, Table, TotalsLink, VerifiedRecord, encode, job_key, pair_key, planned_spec_key,
 };
 use bytes::Bytes;
 use quipu_api::service::JobState;
@@ -82,11 +82,15 @@ pub(super) fn submit(
         (None, _) if !waits.is_empty() => JobState::Waiting,
         (None, _) => JobState::Queued,
     };
+    let may_be_repeat = match new.due_ms {
+        Some(due_ms) => applier.read(Table::Pauses, ROLLBACK_KEY)?.is_some_and(|at_ms: u64| due_ms <= at_ms),
+        None => false,
+    };
     let record = JobRecord {
         state,
         not_before_ms: new.not_before_ms,
         retries: 0,
-        error: broken.map(dependencies::dependency_failed),
+        error: broken.map(|failed| dependencies::dependency_failed(failed, may_be_repeat)),
         ended_at_ms: broken.map(|_| now_ms),
         rows_total: new.facts.rows_total,
         rows_done: 0,
@@ -101,6 +105,7 @@ pub(super) fn submit(
         estimates: None,
         output: None,
         totals,
+        may_be_repeat,
         fixed: new.facts,
     };
     if broken.is_some() {

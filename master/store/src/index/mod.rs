@@ -205,6 +205,8 @@ pub struct Index {
     uploads: BTreeMap<JobId, Arc<str>>,
     /// Jobs whose record has an [`OutputState`], and whether each [awaits a check](Self::awaits_commit_check).
     with_output: BTreeMap<JobId, bool>,
+    /// The jobs that [may be repeats](JobRecord::may_be_repeat).
+    repeats: BTreeSet<JobId>,
     /// Maps a waiting job to the job that computes its totals.
     awaited_totals: BTreeMap<JobId, JobId>,
     /// The unfinished jobs that schedules have submitted.
@@ -243,6 +245,11 @@ impl Index {
             Some(totals) => self.awaited_totals.insert(job, totals),
             None => self.awaited_totals.remove(&job),
         };
+        if record.is_some_and(|record| record.may_be_repeat) {
+            self.repeats.insert(job);
+        } else {
+            self.repeats.remove(&job);
+        }
         let is_aborting = matches!(output, Some(OutputState::Aborting { .. }));
         let before = self.jobs.remove(&job);
         if let Some(old) = before {
@@ -616,6 +623,10 @@ impl Index {
     /// Returns whether a job was stopped, and cannot end before a worker has checked whether it has committed.
     pub fn awaits_commit_check(&self, job: JobId) -> bool {
         self.with_output.get(&job) == Some(&true) && self.state(job).is_some_and(|state| !state.is_final())
+    }
+
+    pub fn may_be_repeat(&self, job: JobId) -> bool {
+        self.repeats.contains(&job)
     }
 
     /// Returns the job that computes the totals for which `job` waits.

@@ -6,7 +6,7 @@ pub(super) mod remote;
 mod tables;
 
 pub use tables::{META_KEY, Table, job_key, last_number};
-pub(crate) use tables::{MOUNTS_KEY, PAUSED_QUEUE_KEY, pair_key, planned_spec_key};
+pub(crate) use tables::{MOUNTS_KEY, PAUSED_QUEUE_KEY, ROLLBACK_KEY, pair_key, planned_spec_key};
 
 use super::StoreError;
 pub use crate::appended::default_at_end;
@@ -128,6 +128,9 @@ pub struct JobRecord {
     pub output: Option<OutputState>,
     #[serde(deserialize_with = "default_at_end")]
     pub totals: Option<TotalsLink>,
+    /// Whether this run of a schedule was due before a [rollback](crate::rollback), and so may have run already.
+    #[serde(deserialize_with = "default_at_end")]
+    pub may_be_repeat: bool,
 }
 
 /// Links a job with the job that computes a pass of its totals.

@@ -32,7 +32,7 @@ pub enum Table {
     /// Maps a worker's node id to its [`JoinedRecord`](super::JoinedRecord).
     JoinedWorkers,
     /// Pauses: the key is the name of a paused namespace or [`PAUSED_QUEUE_KEY`], and the value is empty. The table
-    /// also holds [`MOUNTS_KEY`].
+    /// also holds [`MOUNTS_KEY`] and [`ROLLBACK_KEY`].
     Pauses,
     /// Maps a job id to its [`NoticeRecord`](super::NoticeRecord), until the job's webhook is delivered.
     Notices,
@@ -92,6 +92,9 @@ pub(crate) const PAUSED_QUEUE_KEY: &[u8] = b"*";
 /// because older masters would refuse a snapshot or a backup with an unknown table. Older masters skip this key,
 /// because it is not a namespace's name.
 pub(crate) const MOUNTS_KEY: &[u8] = b"*mounts";
+
+/// The key of [`Table::Pauses`] that holds the Unix time of the last [rollback](crate::rollback). Older masters skip it too.
+pub(crate) const ROLLBACK_KEY: &[u8] = b"*rollback";
 
 pub fn job_key(job: JobId) -> [u8; 8] {
     job.0.to_be_bytes()

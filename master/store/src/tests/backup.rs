@@ -5,9 +5,10 @@ use crate::backup::{export, import};
 use crate::kv::Writes;
 use crate::progress::Progress;
 use crate::reads::Reads;
-use crate::record::{META_KEY, OutputState, Table, encode, job_key, pair_key};
+use crate::record::{META_KEY, OutputState, ROLLBACK_KEY, Table, encode, job_key, pair_key};
 use crate::verify::{compact, stats, verify};
 use crate::{Layout, StoreError};
+use quipu_spec::ids::ScheduleId;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -63,7 +64,7 @@ fn full() -> (tempfile::TempDir, PathBuf) {
 
 type Everything = BTreeMap<(&'static str, Vec<u8>), Vec<u8>>;
 
-/// Returns every record except the head, and every file.
+/// Returns every record except the head and the time of the last rollback, and every file.
 fn everything(data_dir: &Path) -> Everything {
     let opened = Opened::on_disk(data_dir).expect("opens");
     let mut all = Everything::new();
@@ -74,6 +75,7 @@ fn everything(data_dir: &Path) -> Everything {
         };
         opened.kv().scan(table, &[], &[0xff; 300], each).expect("read");
     }
+    all.remove(&(Table::Pauses.name(), ROLLBACK_KEY.to_vec()));
     let layout = Layout::new(data_dir);
     for (name, dir) in [("results of", layout.results()), ("uploads of", layout.uploads())] {
         for file in fs::read_dir(dir).expect("a directory") {
@@ -353,4 +355,24 @@ fn committed_job_has_rows_without_recorded_shards() {
         decide(&store, vec![submit(new), Command::Conclude(end)]);
         assert_eq!(store.job(JobId(job)).expect("read").expect("exists").rows_done, expected);
     }
+}
+
+#[test]
+fn only_runs_due_before_a_rollback_may_be_repeats() {
+    let dir = tmpfs_dir();
+    let store = open(dir.path());
+    decide(&store, vec![Command::AddSchedule { spec: Bytes::new(), key: None }]);
+    let rollback_ms = store.schedule(ScheduleId(1)).expect("read").expect("exists").decided_ms + 1;
+    drop(store);
+    let mut opened = Opened::on_disk(dir.path()).expect("opens");
+    let writes = opened.after_rollback(rollback_ms).expect("read");
+    opened.kv().commit(writes).expect("written");
+    let store = start(opened);
+    let may_be_repeat = |due_ms| {
+        let mut run = NewJob { due_ms, ..writing_job() };
+        run.facts.schedule = Some(ScheduleId(1));
+        let [CommandOutcome::Accepted(job)] = decide(&store, vec![submit(run)])[..] else { panic!("accepted") };
+        store.job(job).expect("read").expect("exists").may_be_repeat
+    };
+    assert_eq!([Some(rollback_ms), Some(rollback_ms + 1), None].map(may_be_repeat), [true, false, false]);
 }

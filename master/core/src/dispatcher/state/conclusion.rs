@@ -11,6 +11,7 @@ use quipu_master_store::StoreError;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::ledger::RECORD_COPIES;
 use quipu_master_store::record::ResultHead;
+use quipu_master_store::rollback::REPEAT_HINT;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_scheduler::storage::StorageEvent;
 use quipu_scheduler::{JobOutcome, SchedulerEvent};
@@ -163,7 +164,12 @@ impl DispatcherState {
         }
     }
 
-    fn conclude(&mut self, job: JobId, job_end: JobEnd) {
+    fn conclude(&mut self, job: JobId, mut job_end: JobEnd) {
+        if let Some(error) = &mut job_end.error
+            && self.ctx.args.jobs.index(|index| index.may_be_repeat(job))
+        {
+            error.message += REPEAT_HINT;
+        }
         if !self.abort_before(job, &job_end) {
             let command = job_end.command(&self.ctx, job);
             self.record_end(job, job_end, command);
