@@ -58,10 +58,11 @@ impl RowIndex {
         }
     }
 
-    pub fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+    /// Unless the master `is_embedded`, an error of an object store names it: it has its own endpoint and credentials.
+    pub fn build(&self, is_embedded: bool, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
         match self {
             Self::File(index) => index.build(report),
-            Self::Dataset(index) => build_dataset(index, report),
+            Self::Dataset(index) => build_dataset(index, is_embedded, report),
         }
     }
 
@@ -141,7 +142,11 @@ impl RowIndex {
     }
 }
 
-fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+fn build_dataset(
+    index: &DatasetIndex,
+    is_embedded: bool,
+    mut report: impl FnMut(IndexProgress),
+) -> Result<(), ServiceError> {
     let (parts, schema, opener) = index.table();
     let is_cached = parts.iter().all(|part| match part.place {
         // The master needs the footer of an uploaded part to send its row groups.
@@ -160,7 +165,12 @@ fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) ->
     {
         ROW_COUNTS.insert(identity, parts.into());
     }
-    built.map_err(|error| ServiceError::new(table_code(&error), error.to_string()))
+    built.map_err(|error| {
+        let is_from_store = matches!(error.cause(), TableError::Io(_) | TableError::Changed)
+            && parts.iter().any(|part| matches!(part.place, PartLocation::Object(_)));
+        let node = if is_from_store && !is_embedded { "on the master: " } else { "" };
+        ServiceError::new(table_code(&error), format!("{node}{error}"))
+    })
 }
 
 /// Returns the URL of an object that was replaced or removed, checking only a dataset's first objects. A job fails when
@@ -262,19 +272,41 @@ mod tests {
         }
     }
 
-    /// Returns the number of opened objects, the last report, and the input of a shard of all rows.
-    fn index_objects(etags: [&str; 2]) -> (usize, IndexProgress, Vec<u8>) {
+    #[derive(Debug)]
+    struct DeniedOpener;
+
+    impl PartOpener for DeniedOpener {
+        fn open(&self, _: &TablePart, _: Option<&str>) -> Result<PartBytes, TableError> {
+            Err(io::Error::from(ObjectError::Denied("no".into())).into())
+        }
+    }
+
+    fn two_objects(etags: [&str; 2], opener: Arc<dyn PartOpener>) -> DatasetIndex {
         let source = Source::file(File::open(TABLE).unwrap()).unwrap();
         let (bytes, schema) = (source.len(), infer_columnar(TableFormat::Parquet, source).unwrap().schema);
         let parts = ["s3://lake/a", "s3://lake/b"].into_iter().zip(etags).map(|(url, etag)| {
             let location = PartLocation::Object(PinnedObject { url: url.into(), bytes, etag: etag.into() });
             TablePart { name: url.into(), place: location, values: Vec::new(), rewritten: false, counted: None }
         });
+        DatasetIndex::new(parts.collect(), schema, opener)
+    }
+
+    /// Returns the number of opened objects, the last report, and the input of a shard of all rows.
+    fn index_objects(etags: [&str; 2]) -> (usize, IndexProgress, Vec<u8>) {
         let (opener, mut last) = (Arc::new(CountingOpener::default()), None);
-        let index = DatasetIndex::new(parts.collect(), schema, opener.clone());
-        build_dataset(&index, |progress| last = Some(progress)).unwrap();
+        let index = two_objects(etags, opener.clone());
+        build_dataset(&index, false, |progress| last = Some(progress)).unwrap();
         let input = index.read_input(&(0..index.rows_known()), 0, 1 << 20).unwrap();
         (opener.0.load(Ordering::Relaxed), last.unwrap(), input)
+    }
+
+    #[test]
+    fn store_error_names_the_master_unless_it_is_embedded() {
+        for (is_embedded, start) in [(false, "on the master: s3://lake/"), (true, "s3://lake/")] {
+            let index = two_objects(["8", "9"], Arc::new(DeniedOpener));
+            let error = build_dataset(&index, is_embedded, |_| {}).unwrap_err();
+            assert!(error.message.starts_with(start), "{error}");
+        }
     }
 
     #[test]

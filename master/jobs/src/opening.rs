@@ -163,7 +163,7 @@ impl JobOpener {
             && let Some(index) = index
         {
             // The shard boundaries are already fixed, so the byte offsets of their rows are needed immediately.
-            index.build(|_| {})?;
+            index.build(!self.store.is_durable(), |_| {})?;
         }
         let read = self.store.shards(job, &mut |first_row, shard| {
             recheck.compare(first_row, shard.rows, &shard.output, shard.made_by.as_ref());

@@ -292,6 +292,7 @@ fn long_row_bytes(entry: &JobEntry) -> Option<u64> {
 pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>, by_workers: bool) {
     let (Some(index), dispatcher) = (entry.index.clone(), ctx.myself.clone()) else { return };
     let (entry, memory) = (Arc::clone(entry), Arc::clone(ctx.args.opener.ledger.memory()));
+    let is_embedded = ctx.args.shared_files;
     tasks::spawn_blocking(move || {
         // If the dispatcher has stopped, its successor reads the file again.
         let notify = |found| drop(dispatcher.cast(DispatcherMessage::Indexed(entry.id, found)));
@@ -309,7 +310,7 @@ pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>, by_workers: bool)
                     let _ = dispatcher.cast(DispatcherMessage::IndexWanted(entry.id, Box::new(assembly)));
                     Ok(())
                 }
-                None => index.build(report),
+                None => index.build(is_embedded, report),
             }
         });
         if let Err(error) = built {
