@@ -13,7 +13,6 @@ use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::run_ids::{identity_of, identity_of_key, with_identity};
 use quipu_calc::table::dataset::in_parallel;
 use quipu_calc::totals::bound_total;
-use quipu_master_access::storage_calls::StorageName;
 use quipu_master_store::command::{Command, NewJob};
 use quipu_master_store::index::Opener;
 use quipu_master_store::keys::{KeyOwner, scoped_key};
@@ -23,14 +22,11 @@ use quipu_master_store::record::{JobFacts, RecheckRecord};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::spec_json::SpecJson;
 use quipu_node::files::SharedDirs;
-use quipu_spec::access::Namespace;
 use quipu_spec::dataset::run_id;
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::{FileVersion, JobKind, JobSpec, ResultFormat, TableInput};
-use quipu_spec::query::{JobSources, TableSource};
 use quipu_workbook::value_of_earlier_pass;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
 
 /// The number of copies of a function definition that a new job makes: in its spec, in the spec for workers, as JSON,
 /// and in the store's buffers.
@@ -208,15 +204,6 @@ impl JobOpener {
             Some((uploads, digest)) if uploads.is_arriving(digest, &spec.queue.namespace) => Ok(()),
             _ => self.check_upload(spec),
         }
-    }
-
-    /// Names the storage of a job that would read `paths`, like [`Self::storage_name`].
-    pub fn storage_of_paths(&self, namespace: &Namespace, paths: Vec<PathBuf>) -> Option<StorageName> {
-        let mut spec = JobSpec::new(JobKind::Eval { formulas: Vec::new() });
-        spec.queue.namespace = namespace.clone();
-        let table = Some(TableSource { paths, ..TableSource::default() });
-        spec.sources = Some(Box::new(JobSources { table, ..JobSources::default() }));
-        self.storage_name([&spec])
     }
 
     /// Pins the current versions of a job's shared files, which other programs may change. Blocks on their disk.

@@ -21,14 +21,12 @@ impl Pinning {
     /// Begins to pin a job's files. A job without frozen shared files is ready at once. For any other, `is_ready` is set
     /// later, and the dispatcher gets a tick.
     pub(super) fn begin(ctx: &Context, mut spec: JobSpec, origin: JobOrigin, is_ready: &Arc<AtomicBool>) -> Self {
-        let paths = match (&mut spec.kind, &spec.sources) {
-            (JobKind::Map { input, .. }, None) => {
-                input.shared_files_mut().into_iter().map(|(path, _)| path.into()).collect()
-            }
+        let files = match (&mut spec.kind, &spec.sources) {
+            (JobKind::Map { input, .. }, None) => input.shared_files_mut(),
             _ => Vec::new(),
         };
         let opener = ctx.args.opener.clone();
-        let storage = opener.storage_of_paths(&spec.queue.namespace, paths);
+        let storage = opener.storage_of_paths(&spec.queue.namespace, files.into_iter().map(|(path, _)| path));
         let (sender, pinned) = oneshot::channel();
         let pin = move || {
             let noted = if origin.may_open_tables(&spec) { opener.note_version(&mut spec, origin) } else { Ok(()) };

@@ -72,9 +72,10 @@ fn too_slow(storage: &str) -> ServiceError {
 
 impl MasterService {
     fn storage_of_workbook(&self, namespace: &Namespace, book: &Workbook) -> Option<StorageName> {
-        let paths = book.tables().into_iter().flat_map(|(_, table)| table.paths);
+        let tables = book.tables();
+        let paths = tables.iter().flat_map(|(_, table)| &table.paths);
         let shared = paths.filter(|path| path.starts_with('/') || is_url(path));
-        self.opener.storage_of_paths(namespace, shared.map(Into::into).collect())
+        self.opener.storage_of_paths(namespace, shared.map(String::as_str))
     }
 
     /// Opens a workbook's shared tables, and blocks for a limited time. Another thread accesses the storage, so that a
