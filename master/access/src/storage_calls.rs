@@ -6,8 +6,9 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 /// The time after which the opening of a job counts as slow.
 const SLOW_AFTER: Duration = Duration::from_secs(2);

@@ -12,6 +12,7 @@ mod store;
 mod submissions;
 mod transfers;
 mod verification;
+mod warnings;
 mod workers;
 
 use super::{Context, DispatcherArgs, DispatcherHandle, DispatcherMessage, WorkerConnection};

@@ -3,9 +3,10 @@
 mod sim;
 mod world;
 
-use super::{ProbedNode, StorageEvent};
+use super::{ProbedNode, StorageEvent, WAIT_MS};
 use quipu_spec::error::Code;
 use quipu_spec::ids::{JobId, WorkerId};
+use quipu_spec::stage::Stage;
 use quipu_spec::storage::{ListingDigest, StorageContent, StorageNeeds, StorageProblem};
 use world::{BUCKET, DIR, INPUT, SHARED, Site, World};
 
@@ -517,4 +518,23 @@ fn workers_with_a_newer_single_file_outvote_the_master() {
     world.confirms_versions = true;
     let (_, message) = read(&mut world).unwrap_err();
     assert!(message.ends_with("check its mounts too, then submit the job again"), "{message}");
+}
+
+#[test]
+fn wait_limit_applies_only_to_the_current_abort() {
+    let mut world = with_history(&[Site::unmounted(1)]);
+    let job = Stage::Abort.id(JobId(1));
+    for is_limited in [true, false] {
+        world.runs.insert(job, Default::default());
+        let needs = StorageNeeds { output: Some(DIR.into()), ..StorageNeeds::default() };
+        world.step(StorageEvent::JobStarted { job, needs });
+        if is_limited {
+            world.step(StorageEvent::WaitLimited { job });
+        }
+        world.pass(2 * WAIT_MS);
+        assert_eq!(matches!(world.runs[&job].end, Some(Err((Code::StorageUnavailable, _)))), is_limited);
+        world.step(StorageEvent::JobEnded { job });
+        world.step(StorageEvent::WaitLimited { job });
+        assert!(!world.checks.is_checked(job), "a late event leaves no state");
+    }
 }
