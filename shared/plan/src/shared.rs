@@ -56,7 +56,8 @@ impl TableAccess {
         if self.dirs == SharedDirs::Any {
             return Ok(Listings::new());
         }
-        try_listings(&self.dirs, paths.take(LISTINGS_MAX).collect()).map_err(|error| on_master(error.into()))
+        try_listings(&self.dirs, &self.storage().stores, paths.take(LISTINGS_MAX).collect())
+            .map_err(|error| on_master(error.into()))
     }
 
     /// Returns whether a path of a job's input is more than one file, whose version workers check anyway.
@@ -65,10 +66,12 @@ impl TableAccess {
     }
 }
 
-/// Names the master in the error for a missing table, which the client and the workers may well have.
+/// Names the master in the error for a missing or inaccessible table, which the client and the workers may well have.
 pub(crate) fn on_master(error: PlanError) -> ServiceError {
     let mut error = ServiceError::from(error);
-    if error.kind == ErrorKind::NotFound {
+    let is_inaccessible = error.known_code() == Some(Code::UnreadableTable)
+        && matches!(error.kind, ErrorKind::Forbidden | ErrorKind::Unreachable);
+    if error.kind == ErrorKind::NotFound || is_inaccessible {
         error.message.insert_str(0, "on the master: ");
     }
     error

@@ -96,6 +96,19 @@ fn objects_of(url: &str, stores: &ObjectStores, count_max: usize) -> Result<Inpu
     Ok(InputFiles::Listed(dir, found))
 }
 
+/// Returns the objects that a prefix or pattern selects, and none for a single object.
+pub(super) fn listed_objects(
+    url: &str,
+    stores: &ObjectStores,
+    count_max: usize,
+) -> Result<Vec<FoundFile>, DatasetError> {
+    stores.inputs.check(url, "cluster.shared_urls").map_err(|error| DatasetError::object(url, error))?;
+    Ok(match objects_of(url, stores, count_max)? {
+        InputFiles::Listed(_, listing) => listing.files,
+        InputFiles::Named(_) => Vec::new(),
+    })
+}
+
 fn files_of(input: &Path, storage: &SharedStorage, count_max: usize) -> Result<InputFiles, DatasetError> {
     let text = input.to_string_lossy();
     storage.check_input(&text)?;

@@ -46,7 +46,7 @@ pub struct ProbedStorage {
     /// URLs against the prefixes of its namespace.
     pub checks_urls: bool,
     /// Lists paths. Patterns belong to `quipu-dataset`, which depends on this crate.
-    pub list: fn(&SharedDirs, Vec<String>) -> Listings,
+    pub list: fn(&Self, Vec<String>) -> Listings,
 }
 
 impl ProbedStorage {

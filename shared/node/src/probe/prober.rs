@@ -63,7 +63,7 @@ impl Prober {
             ProbeRequest::List(paths) => self.spawn(storage, &format!("{paths:?}"), move |storage| {
                 // An empty answer would be an abstention. Without an answer, the master repeats the request.
                 if let Ok(storage) = storage {
-                    answer(ProbeAnswer::List((storage.list)(&storage.inputs, paths)));
+                    answer(ProbeAnswer::List((storage.list)(storage, paths)));
                 }
             }),
             ProbeRequest::Clean { orphans, is_accepted } => self.clean(storage, probe, orphans, is_accepted),
