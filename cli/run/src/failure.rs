@@ -87,6 +87,11 @@ impl Failure {
         self
     }
 
+    /// Marks a failure that occurred after the command's output was committed.
+    pub(crate) fn after_commit(self) -> Self {
+        self.hint("the output is committed, so do not repeat the command")
+    }
+
     /// Sets the error code of a failure that the client detected itself. `code` is the code that a master returns for
     /// the same error.
     pub fn with_code(self, code: impl Into<CodeText>) -> Self {

@@ -1,7 +1,8 @@
 //! Names the files that a job's tables came from, which a dataset compares when an idempotency key is used again.
 
 use crate::failure::Failure;
-use quipu_dataset::{OpenDataset, TableOrigin, is_storage_failure};
+use quipu_dataset::{DatasetVersion, OpenDataset, TableOrigin, is_storage_failure};
+use quipu_node::files::SharedDirs;
 use quipu_node::objects::is_url;
 use quipu_plan::JobTables;
 use quipu_spec::dataset::{PartLocation, run_of};
@@ -14,6 +15,13 @@ pub(crate) fn table_origins(tables: &JobTables, output: &Path) -> Result<BTreeMa
     let input = tables.table.iter().map(|table| (String::new(), table));
     let lookups = tables.lookups.iter().map(|(name, table)| (name.clone(), table));
     input.chain(lookups).map(|(name, table)| Ok((name, table_origin(table, output)?))).collect()
+}
+
+/// Returns whether `table` has files of the dataset `output`.
+pub(crate) fn has_files_of(table: &OpenDataset, output: &Path) -> Result<bool, Failure> {
+    // Versions cover partitions that are links, and canonical paths cover links to partitions.
+    let read = DatasetVersion::oldest_read(table.versions().iter(), &output.to_string_lossy(), &SharedDirs::Any);
+    Ok(read.is_some_and(|read| !read.is_search()) || !table_origin(table, output)?.runs.is_empty())
 }
 
 fn table_origin(table: &OpenDataset, output: &Path) -> Result<TableOrigin, Failure> {

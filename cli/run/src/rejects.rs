@@ -12,6 +12,9 @@ use quipu_plan::{JobTables, OpenTable};
 use quipu_spec::job::{JobSpec, OnError};
 use std::path::PathBuf;
 
+/// The reason that a master gives for refusing a strict commit.
+const STRICT_REASON: &str = "--strict makes warnings errors";
+
 /// How failed rows are reported when `--on-error` lets the job continue.
 #[derive(Clone, Debug, Default)]
 pub struct RejectOptions {
@@ -36,11 +39,12 @@ impl RejectOptions {
         }
     }
 
-    /// Runs a job over a table, and reports its failed rows.
+    /// Runs a job over a table, and reports its failed rows. Unless workers commit the output, the rejects are
+    /// complete before that commit, which may replace the table.
     pub(crate) async fn run(
         &self,
         session: &Session,
-        plan: RowsPlan,
+        mut plan: RowsPlan,
         (spec, tables): (JobSpec, &JobTables),
         args: &JobOptions,
     ) -> Result<(), Failure> {
@@ -48,7 +52,16 @@ impl RejectOptions {
         warnings::warn_of_output_file(&session.ui, self.rejects.as_deref());
         let out = self.rejects.as_deref().map(|path| Destination::open(Some(path))).transpose()?;
         session.signals.leftover(out.as_ref().and_then(Destination::temporary));
-        let ended = plan.run_to_end(session, spec.clone(), args).await;
+        let is_direct = plan.is_direct();
+        let load_lookups = || session.planner.opener.load_lookups(&spec, tables);
+        // A worker's commit may remove the files of a lookup or of the table. Only lookups fit in memory.
+        let follows_commit = is_direct && out.is_some();
+        let lookups = follows_commit.then(load_lookups).transpose()?;
+        let loses_rejects = follows_commit && !session.ui.is_strict() && plan.may_remove(table)?;
+        plan.commits_strictly = loses_rejects;
+        let ended = plan.run_until_commit(session, spec.clone(), args).await;
+        let is_committed = is_direct && ended.is_ok();
+        let late = |failure: Failure| if is_committed { failure.after_commit() } else { failure };
         // If the job failed on its data while the input was still being copied, finish the copy: an error about a
         // corrupt file explains the failure better than the job's own error.
         let has_read = ended
@@ -58,18 +71,24 @@ impl RejectOptions {
         if let Some(copy) = table.take_unfinished()
             && has_read
         {
-            blocking(&session.signals, move || Ok(copy.finish()?)).await?.iter().for_each(|text| session.ui.warn(text));
+            let warnings = blocking(&session.signals, move || Ok(copy.finish()?)).await.map_err(late)?;
+            warnings.iter().for_each(|text| session.ui.warn(text));
         }
-        let job = match ended {
-            Ok(Some(job)) => job,
+        let (job, output) = match ended {
+            Ok(Some(ended)) => ended,
             Ok(None) => return Ok(()),
+            Err(failure) if loses_rejects && failure.message.contains(STRICT_REASON) => {
+                let reason = "with --direct, --rejects cannot read the rows that the job overwrites";
+                let message = failure.message.replace(STRICT_REASON, reason);
+                return Err(Failure { message, ..failure }.hint("leave --direct out, or write to another directory"));
+            }
             Err(failure) => return Err(explained(session, failure, &spec, table).await),
         };
         runner::verdict(session, &job)?;
         let is_failure = self.strict_exit && job.rows_failed > 0;
         if let Some(mut out) = out {
             let (table, limits) = (table.local(&session.planner.config), session.formula_limits.clone());
-            let lookups = session.planner.opener.load_lookups(&spec, tables)?;
+            let lookups = lookups.map_or_else(load_lookups, Ok)?;
             // Keep computing the sort keys, because an error in a sort key also fails a row. Do not sort, because
             // rejected rows are written in input order.
             let spec = JobSpec { sort: Vec::new(), ..spec.shard_spec().into_owned() };
@@ -78,8 +97,9 @@ impl RejectOptions {
                 table.write_rejects(&spec, &lookups, &limits, first_failed, job.rows_failed, &mut out)?;
                 out.commit()
             };
-            blocking(&session.signals, write).await?;
+            blocking(&session.signals, write).await.map_err(late)?;
         }
+        output.commit(session).await?;
         if is_failure { Err(Failure::silent(Exit::Evaluation)) } else { Ok(()) }
     }
 }

@@ -2,21 +2,21 @@
 
 use crate::failure::Failure;
 use crate::limit;
-use crate::origin::table_origins;
+use crate::origin::{has_files_of, table_origins};
 use crate::output::Format;
 use crate::output::destination::Destination;
 use crate::output::encoder::{Encoder, Verbatim};
 use crate::output_options::{OutputOptions, Results, refuse_binary};
 use crate::rejects::RejectOptions;
 use crate::runner::{self, JobOptions, Submission};
-use crate::staged::{DatasetOptions, DirectOutput, StagedOutput};
+use crate::staged::{DatasetOptions, DirectOutput, PendingOutput, StagedOutput};
 use crate::{Context, Session, plot, totals, warnings};
 use quipu_api::service::JobView;
 use quipu_calc::table::columnar::drop_row_metadata;
 use quipu_dataset::RunOrigin;
 use quipu_dataset::encode::csv_delimiter;
 use quipu_plan::{
-    JobStart, JobTables, PlanOperation, PlanOptions, PlanStage, PreparedJob, limit_rows, take_row_window,
+    JobStart, JobTables, OpenTable, PlanOperation, PlanOptions, PlanStage, PreparedJob, limit_rows, take_row_window,
 };
 use quipu_spec::access::Namespace;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
@@ -100,6 +100,10 @@ pub(crate) struct RowsPlan {
     /// Whether the output consists of rows or groups, rather than a single document of reductions.
     has_rows: bool,
     staged: Option<StagedOutput>,
+    /// Whether the commit removes rows of a dataset.
+    replaces_rows: bool,
+    /// Whether workers commit as they do under `--strict`, and so not after a failed row.
+    pub commits_strictly: bool,
     /// What a dataset compares to recognise a repeat of the job.
     pub origin: RunOrigin,
     limit: Option<u64>,
@@ -136,6 +140,8 @@ impl RowsPlan {
             output,
             has_rows: !reduced,
             staged: None,
+            replaces_rows: false,
+            commits_strictly: false,
             origin: RunOrigin::default(),
             limit: None,
             namespace,
@@ -146,7 +152,19 @@ impl RowsPlan {
     /// If the output is a directory or in object storage, arranges for it to be staged and then committed.
     pub(crate) fn staged(self, context: &Context, args: DatasetOptions) -> Result<Self, Failure> {
         let rows = self.has_rows.then_some(self.format);
-        Ok(Self { staged: StagedOutput::for_output(self.output.file(), args, rows, &context.config().limits)?, ..self })
+        let replaces_rows = args.overwrite || args.overwrite_partitions;
+        let staged = StagedOutput::for_output(self.output.file(), args, rows, &context.config().limits)?;
+        Ok(Self { staged, replaces_rows, ..self })
+    }
+
+    /// Returns whether workers write and commit the output.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.staged.as_ref().is_some_and(StagedOutput::is_direct)
+    }
+
+    /// Returns whether the commit of the output dataset may remove files of `table`.
+    pub(crate) fn may_remove(&self, table: &OpenTable) -> Result<bool, Failure> {
+        self.output.file().filter(|_| self.replaces_rows).map_or(Ok(false), |output| has_files_of(table, output))
     }
 
     /// Limits the output to its first `limit` rows.
@@ -222,27 +240,29 @@ impl RowsPlan {
 
     pub(crate) async fn run(self, session: &Session, spec: JobSpec, job: &JobOptions) -> Result<(), Failure> {
         let (plan, spec) = self.charted(session, spec, job.no_wait).await?;
-        plan.run_to_end(session, spec, job).await?.map_or(Ok(()), |job| runner::verdict(session, &job))
+        let Some((job, output)) = plan.run_until_commit(session, spec, job).await? else { return Ok(()) };
+        runner::verdict(session, &job)?;
+        output.commit(session).await
     }
 
-    /// Runs the job, and writes and commits its output. An output file appears complete or not at all. Returns `None`
-    /// if the command repeats a committed write and needs no job.
-    pub(crate) async fn run_to_end(
+    /// Runs the job and writes its output, which the caller commits. Returns `None` if the command repeats a committed
+    /// write and needs no job.
+    pub(crate) async fn run_until_commit(
         self,
         session: &Session,
         mut spec: JobSpec,
         job: &JobOptions,
-    ) -> Result<Option<JobView>, Failure> {
+    ) -> Result<Option<(JobView, PendingOutput)>, Failure> {
         warnings::warn_of_columns(session, &spec, self.keeps_types())?;
         let mut window = take_row_window(&mut spec, self.limit);
-        let is_direct = self.staged.as_ref().is_some_and(StagedOutput::is_direct);
+        let is_direct = self.is_direct();
         if let JobKind::Map { schema, .. } = &mut spec.kind
             && (window.is_some() || self.staged.as_ref().is_some_and(StagedOutput::takes_results))
         {
             drop_row_metadata(schema);
         }
         let mut encoder = self.encoder(session, &spec)?;
-        let Self { format, output, staged, namespace, mut origin, .. } = self;
+        let Self { format, output, staged, namespace, mut origin, commits_strictly, .. } = self;
         if let Some(window) = &window {
             (origin.sort, origin.limit) = (window.sort.clone(), self.limit);
         }
@@ -267,6 +287,7 @@ impl RowsPlan {
             None => (output.open(&session.ui, format)?, None),
         };
         session.signals.leftover(out.temporary());
+        spec.commit.iter_mut().for_each(|commit| commit.strict |= commits_strictly);
         if is_direct && let Some(window) = window.take() {
             spec.sort = window.sort;
             limit_rows(&mut spec, self.limit);
@@ -278,10 +299,9 @@ impl RowsPlan {
             let submission = Submission { spec, key, no_wait: job.no_wait };
             runner::run(session, submission, encoder.as_mut(), &mut out, progress).await
         };
-        let ran = ran.and_then(|job| out.commit().map(|()| job));
         match staging {
-            Some(staging) => staging.end(session, ran).await.map(Some),
-            None => ran.map(Some),
+            Some(staging) => staging.end(ran.and_then(|job| out.commit().map(|()| job))).await.map(Some),
+            None => Ok(Some((ran?, PendingOutput::from_destination(out)?))),
         }
     }
 }

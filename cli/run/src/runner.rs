@@ -94,6 +94,9 @@ pub async fn run(
         Err(failure) if worker_commits && failure.exit == Exit::Interrupted => {
             unless_committed(session, job, failure).await?
         }
+        Err(failure) if worker_commits && failure.exit == Exit::Unavailable => {
+            return Err(with_outcome(session, job, failure).await);
+        }
         followed => followed?,
     };
     if session.remote && encoder.bytes >= DIRECT_HINT_BYTES_MIN && session.ui.takes_notes() {
@@ -122,6 +125,15 @@ async fn unless_committed(session: &Session, job: JobId, interrupted: Failure) -
             format!("interrupted; job {job} has not ended, and may commit its rows"),
         )
         .hint(format!("for its outcome: quipu job wait {job}"))),
+    }
+}
+
+/// Adds to `failure` whether the workers have committed, or may still commit, a job that this client cannot follow.
+async fn with_outcome(session: &Session, job: JobId, failure: Failure) -> Failure {
+    match tokio::time::timeout(CANCEL_TIMEOUT, session.service.job(job)).await {
+        Ok(Ok(view)) if view.state == JobState::Succeeded => failure.after_commit(),
+        Ok(Ok(view)) if view.state.is_final() => failure,
+        _ => failure.hint(format!("the job may commit its rows; for its outcome: quipu job wait {job}")),
     }
 }
 

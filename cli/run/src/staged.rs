@@ -17,7 +17,7 @@ use quipu_spec::access::Namespace;
 use quipu_spec::dataset::CommitMode;
 use quipu_spec::job::{JobSpec, OnError, RowFormat};
 use quipu_spec::query::QueryOutput;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
@@ -257,24 +257,51 @@ impl StagedOutput {
 }
 
 impl Staging {
-    /// Waits for the staging thread, and commits the output if `ran`, the job's outcome, is `Ok`. The caller must have
+    /// Waits for the staging thread, and returns the job's outcome `ran` with the staged output. The caller must have
     /// closed its [`Destination`].
-    pub(crate) async fn end<T>(self, session: &Session, ran: Result<T, Failure>) -> Result<T, Failure> {
+    pub(crate) async fn end<T>(self, ran: Result<T, Failure>) -> Result<(T, PendingOutput), Failure> {
         let staged = ended(self.thread).await;
         match ran {
-            Ok(ran) => {
-                let staged = staged?;
-                session.signals.await_outcome();
-                let commit =
-                    move || Ok([staged.commit_with_advisory()?, self.precision.and_then(|check| check.warning())]);
-                for warning in ended(spawn_blocking(commit)).await?.into_iter().flatten() {
-                    session.ui.advise(&warning);
-                }
-                Ok(ran)
-            }
+            Ok(ran) => Ok((ran, PendingOutput::Staged(staged?, self.precision.map(Box::new)))),
             // A broken pipe means that the staging thread has failed, so prefer that thread's error.
             Err(failure) if failure.exit == Exit::BrokenPipe => Err(staged.err().unwrap_or(failure)),
             Err(failure) => Err(failure),
+        }
+    }
+}
+
+/// The complete output of a job. Dropping it discards what is not yet visible.
+pub(crate) enum PendingOutput {
+    /// The output went to a stream or to memory.
+    Delivered,
+    File(Box<Destination>),
+    Staged(PendingCommit, Option<Box<PrecisionCheck>>),
+}
+
+impl PendingOutput {
+    /// Flushes a file. A stream is closed, because its reader may wait for that.
+    pub(crate) fn from_destination(mut out: Destination) -> Result<Self, Failure> {
+        if out.temporary().is_none() {
+            return out.commit().map(|()| Self::Delivered);
+        }
+        out.flush().map_err(|error| out.failure(&error))?;
+        Ok(Self::File(Box::new(out)))
+    }
+
+    /// Makes the output visible, or confirms the commit of a worker. This must be a command's last step that can fail,
+    /// because users repeat a failed command.
+    pub(crate) async fn commit(self, session: &Session) -> Result<(), Failure> {
+        match self {
+            Self::Delivered => Ok(()),
+            Self::File(out) => out.commit(),
+            Self::Staged(staged, precision) => {
+                session.signals.await_outcome();
+                let commit = move || Ok([staged.commit_with_advisory()?, precision.and_then(|check| check.warning())]);
+                for warning in ended(spawn_blocking(commit)).await?.into_iter().flatten() {
+                    session.ui.advise(&warning);
+                }
+                Ok(())
+            }
         }
     }
 }

@@ -70,7 +70,14 @@ impl WorkbookCommand {
         let run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
         let mut writer = ResultWriter { jobs, outputs, tables: &open.tables, plan: &plan };
         let written = run.run(&plan.passes, &mut writer).await?;
-        written.into_iter().filter_map(|(_, out)| out).try_for_each(|out| out.commit_if(|| session.ui.check_strict()))
+        let mut is_partial = written.iter().any(|(_, out)| out.is_none());
+        for out in written.into_iter().filter_map(|(_, out)| out) {
+            out.commit_if(|| session.ui.check_strict()).map_err(|failure| {
+                if is_partial { failure.hint("other outputs of the workbook are already written") } else { failure }
+            })?;
+            is_partial = true;
+        }
+        Ok(())
     }
 
     fn writes_dataset(&self) -> bool {
@@ -144,6 +151,8 @@ impl ResultWriter<'_> {
             output.charted(self.jobs.session, self.jobs.with_options(spec), self.jobs.args.job.no_wait).await?;
         let (mut encoder, mut out) = output.open(self.jobs.session, &spec)?;
         self.jobs.run(JobSpec { format: output.rows(), ..spec }, pass.limit, encoder.as_mut(), &mut out).await?;
+        // Report a full disk before any output is committed.
+        out.flush().map_err(|error| out.failure(&error))?;
         Ok(out)
     }
 }
@@ -201,7 +210,7 @@ impl PassRunner for ResultWriter<'_> {
         }
         let (mut encoder, mut out) = output.open(self.jobs.session, &spec)?;
         let written = encoder.push(&bytes, &mut out).and_then(|()| encoder.finish(&mut out));
-        written.map_err(|error| out.failure(&error))?;
+        written.and_then(|()| out.flush()).map_err(|error| out.failure(&error))?;
         Ok(Some(out))
     }
 }
