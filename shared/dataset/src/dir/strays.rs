@@ -1,7 +1,7 @@
 //! Explains stray files: those that are named like a run's published files, but that the manifest does not list.
 //! Quipu ignores their rows, and other programs read them.
 
-use super::layout::{is_final_path, partition_key, undeleted_marker};
+use super::layout::{is_final_path, partition_key, staged_path, undeleted_marker};
 use super::{DatasetDir, Manifest, Selection, StoredFile};
 use crate::error::DatasetError;
 use quipu_node::objects::{ObjectError, is_url};
@@ -86,16 +86,24 @@ impl DatasetDir {
         visible: &[StoredFile],
         private: &[StoredFile],
     ) -> Result<Option<String>, DatasetError> {
-        // A commit removes files before it publishes its own, so an interrupted deletion leaves some unpublished.
         let paths: HashSet<&str> = visible.iter().chain(private).map(|file| file.path.as_str()).collect();
-        if manifest.paths().any(|path| !paths.contains(path)) {
-            return Ok(None);
-        }
         let (strays, mut warning) = (StrayFiles::new(manifest), None);
         let was_deleted = |run| manifest.has_committed(run) && !paths.contains(&*undeleted_marker(run));
-        for file in visible.iter().filter(|file| strays.classify(&file.path) == Some(StrayFile::Replaced)) {
+        let replaced = visible.iter().filter(|file| strays.classify(&file.path) == Some(StrayFile::Replaced));
+        let restored = Vec::from_iter(replaced.filter(|file| file.run().is_some_and(was_deleted)));
+        if restored.is_empty() {
+            return Ok(None);
+        }
+        // A commit removes files before it publishes its own, so an interrupted deletion leaves some staged. List them
+        // again, because `private` may be older than the manifest.
+        let unpublished: HashSet<_> = manifest.paths().filter(|path| !paths.contains(path)).map(staged_path).collect();
+        if !unpublished.is_empty() && self.list(Selection::Private)?.iter().any(|file| unpublished.contains(&file.path))
+        {
+            return Ok(None);
+        }
+        for file in restored {
             let hidden = format!("{}_{}.restored", directory_of(&file.path), name_of(&file.path));
-            if file.run().is_some_and(was_deleted) && self.keep_as(file, &hidden)? {
+            if self.keep_as(file, &hidden)? {
                 warning = Some(format!(
                     "files whose rows were overwritten are kept under hidden names, such as {}; to restore their rows, \
                      move them out and append them; otherwise remove them",
