@@ -9,6 +9,7 @@ mod committed;
 pub(crate) mod layout;
 mod listing;
 mod manifest;
+mod missing;
 mod partitions;
 mod placement;
 mod publish;

@@ -35,6 +35,10 @@ pub struct CleanArgs {
     #[arg(long)]
     without_manifest: bool,
 
+    /// Only update the manifest: drop its entries for deleted files, such as old partitions
+    #[arg(long, conflicts_with_all = ["older_than", "without_manifest"])]
+    forget_missing: bool,
+
     /// Print the names without removing anything
     #[arg(long)]
     dry_run: bool,
@@ -42,7 +46,7 @@ pub struct CleanArgs {
 
 impl DatasetCommand {
     pub fn run(self, context: &Context) -> Result<(), Failure> {
-        let Self::Clean(CleanArgs { dir, older_than, without_manifest, dry_run }) = self;
+        let Self::Clean(CleanArgs { dir, older_than, without_manifest, forget_missing, dry_run }) = self;
         let dir = DatasetDir::new(&dir, &context.config().limits)?;
         if !without_manifest && !dir.has_manifest()? {
             // Without a manifest, the directory may be a subdirectory or a copy of a dataset, and all its files would
@@ -51,11 +55,19 @@ impl DatasetCommand {
                 Exit::NoInput,
                 format!("{} has no manifest that lists its committed files", dir.root),
             )
-            .hint("name the dataset's top directory; to remove the files of all runs here, give --without-manifest"));
+            .hint(if forget_missing {
+                "name the dataset's top directory"
+            } else {
+                "name the dataset's top directory; to remove the files of all runs here, give --without-manifest"
+            }));
         }
         let mut out = Destination::open(None)?;
-        let paths =
-            if dry_run { dir.abandoned_files(older_than)?.collect::<Result<_, _>>()? } else { dir.clean(older_than)? };
+        let paths = match (forget_missing, dry_run) {
+            (true, true) => dir.missing_files()?,
+            (true, false) => dir.forget_missing()?,
+            (false, true) => dir.abandoned_files(older_than)?.collect::<Result<_, _>>()?,
+            (false, false) => dir.clean(older_than)?,
+        };
         for path in paths {
             writeln!(out, "{path}").map_err(|error| out.failure(&error))?;
         }

@@ -176,7 +176,7 @@ impl CommittedFiles {
     pub(crate) fn types(&self) -> WrittenTypes {
         let mut by_run = BTreeMap::new();
         for KnownDataset { manifest, .. } in self.used() {
-            for run in &manifest.runs {
+            for run in manifest.runs.iter().filter(|run| !(run.files.is_empty() && run.columns.is_empty())) {
                 let spellings = if run.has_rows() { run.spellings.clone() } else { BTreeMap::new() };
                 let recorded = DatasetRun { columns: run.columns.clone(), spellings, ..DatasetRun::default() };
                 by_run.insert(run.id.clone(), (recorded, manifest.delimiter));

@@ -57,6 +57,9 @@ pub(crate) struct DatasetRun {
     /// The absolute directory in which the run was committed. It leads from a copy of the dataset to the original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) directory: Option<String>,
+    /// Whether the run only removed missing files from the manifest. It has no files and no columns.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_deletion: bool,
     /// The run's files that have not been replaced.
     pub(crate) files: Vec<DatasetFile>,
 }
@@ -185,6 +188,10 @@ impl Manifest {
         let is_in_read_partition =
             |file: &DatasetFile| partitions.is_empty() || partitions.contains(&partition_key(directory_of(&file.path)));
         let (known, added) = self.runs.split_at(self.runs.iter().rposition(is_read).map_or(0, |last| last + 1));
+        // A read with partitions names the runs of its files, which does not show whether it preceded a deletion.
+        if partitions.is_empty() && added.iter().any(|run| run.is_deletion) {
+            return true;
+        }
         let shares_partition =
             |run: &DatasetRun| !run.files_beside(is_in_read_partition, &self.partition_by, added).is_empty();
         let mut files = added.iter().flat_map(|run| &run.files);

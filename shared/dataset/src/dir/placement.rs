@@ -14,7 +14,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 
 /// Returns the canonical path of a directory, with a trailing slash.
-fn resolved(dir: &str) -> Option<String> {
+pub(super) fn resolved(dir: &str) -> Option<String> {
     Some(format!("{}/", fs::canonicalize(absolute(dir)).ok()?.to_str()?.trim_end_matches('/')))
 }
 

@@ -40,7 +40,7 @@ impl StrayFile<'_> {
     }
 }
 
-fn name_of(path: &str) -> &str {
+pub(super) fn name_of(path: &str) -> &str {
     &path[directory_of(path).len()..]
 }
 

@@ -193,7 +193,10 @@ impl<'s> DatasetSnapshot<'s> {
         }
         match lost.first().map(|name| format!("{name} is in the manifest, and is missing")) {
             Some(message) if needs_all => {
-                let hint = Some("restore it, or read the other files with a quoted pattern such as 'DIR/**/*.parquet'");
+                let hint = Some(
+                    "restore it, or read the other files with a quoted pattern such as 'DIR/**/*.parquet'; if it was \
+                     deleted on purpose: quipu dataset clean DIR/ --forget-missing",
+                );
                 return Err(DatasetError::NotFound { message, hint });
             }
             Some(message) if lost.len() > 1 => self.warnings.push(format!("{message}, as are {} more", lost.len() - 1)),

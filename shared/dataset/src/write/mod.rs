@@ -313,6 +313,7 @@ impl DatasetWriter {
             fingerprint: repeat::fingerprint(&spec, &origin, mode, read.is_some()),
             spellings: BTreeMap::new(),
             directory: None,
+            is_deletion: false,
             files: Vec::new(),
         };
         Self {
