@@ -41,7 +41,11 @@ fn table_origin(table: &OpenDataset, output: &Path) -> Result<TableOrigin, Failu
             _ => files.push(file.map(|file| file.display().to_string())),
         }
     }
-    Ok(TableOrigin { files: files.into_iter().collect(), ..origin })
+    Ok(TableOrigin {
+        files: files.into_iter().collect(),
+        options: Some(table.options_fingerprint().to_owned()),
+        ..origin
+    })
 }
 
 /// Returns the canonical path of a regular file, or a URL without its query, which may hold a changing signature.

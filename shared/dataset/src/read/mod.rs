@@ -112,6 +112,7 @@ pub struct OpenDataset {
     stored_as_text: Vec<String>,
     /// The explicit column types, as `NAME=TYPE,..`.
     types: String,
+    options_fingerprint: String,
     /// The indexes of columns that are empty in the sample, may have values in later rows, and have a type that matters
     /// to the job.
     undecided: Vec<usize>,
@@ -225,6 +226,7 @@ impl OpenDataset {
             hints,
             stored_as_text,
             types,
+            options_fingerprint: options.fingerprint(),
             undecided,
             versions,
             storage,
@@ -289,6 +291,11 @@ impl OpenDataset {
     /// Returns the versions of the datasets that the table's files belong to, and of the directories that were searched.
     pub fn versions(&self) -> &[DatasetVersion] {
         &self.versions
+    }
+
+    /// Returns a text that identifies the options with which the table was read.
+    pub fn options_fingerprint(&self) -> &str {
+        &self.options_fingerprint
     }
 
     /// Returns the table's files and objects, in row order.

@@ -1,6 +1,6 @@
 //! Options for opening a table.
 
-use super::dialect::Dialect;
+use super::dialect::{Dialect, TextEncoding};
 use super::roles::{RoleFinder, keys_as_headers};
 use quipu_calc::formula::{Conjuncts, declare};
 use quipu_calc::table::columnar::same_name;
@@ -9,6 +9,7 @@ use quipu_calc::table::{self, ColumnRole, ColumnRoles, InferRules};
 use quipu_node::config::LimitsConfig;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Aggregate, JobKind, JobSpec, RowFormat, Scalar, TableColumn, TableFormat};
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// How to read a table. By default the format, compression, delimiter and column types are detected.
@@ -39,6 +40,54 @@ pub struct ReadOptions {
 impl ReadOptions {
     pub(super) fn types_text(&self) -> String {
         self.types.join(",")
+    }
+
+    /// Returns the options that decide which rows and values a file yields. Manifests store a digest of this text, so it
+    /// must not change. Defaults are omitted, so that options can be added.
+    pub(super) fn fingerprint(&self) -> String {
+        let Dialect {
+            no_header,
+            names,
+            skip_lines,
+            skip_footer,
+            comment,
+            quote,
+            pad,
+            null,
+            decimal,
+            thousands,
+            date_order,
+            trim,
+            json_key,
+            encoding,
+        } = &self.dialect;
+        let encoding = encoding.map(|encoding| match encoding {
+            TextEncoding::Named(named) => named.name(),
+            TextEncoding::Auto => "auto",
+        });
+        let options = [
+            ("comment", json!(comment)),
+            ("date_order", json!(date_order)),
+            ("decimal", json!(decimal)),
+            ("delimiter", json!(self.delimiter)),
+            ("encoding", json!(encoding)),
+            ("file_column", json!(self.file_column)),
+            ("json_key", json!(json_key)),
+            ("names", json!(names)),
+            ("no_header", json!(no_header)),
+            ("no_partitions", json!(self.no_partitions)),
+            ("null", json!(BTreeSet::from_iter(null))),
+            ("pad", json!(pad)),
+            ("quote", json!(quote.map(|quote| [quote.0]))),
+            ("sheet", json!(self.sheet)),
+            ("skip_footer", json!((*skip_footer > 0).then_some(skip_footer))),
+            ("skip_lines", json!(skip_lines)),
+            ("thousands", json!(thousands)),
+            ("trim", json!(trim)),
+            ("types", json!(BTreeSet::from_iter(&self.types))),
+        ];
+        let defaults = [Value::Null, json!(false), json!([])];
+        json!(Vec::from_iter(options.into_iter().filter(|(_, value)| !defaults.contains(value)))).to_string()
     }
 
     pub(super) fn infer_rules(&self, is_sheet: bool) -> InferRules {

@@ -40,6 +40,8 @@ pub struct TableOrigin {
     pub files: Option<Vec<String>>,
     /// The runs of the output dataset that wrote the remaining files.
     pub runs: BTreeSet<String>,
+    /// The table's [read options](crate::OpenDataset::options_fingerprint), if they are known.
+    pub options: Option<String>,
 }
 
 /// Returns a job's fingerprint: named digests of what it computes and reads. Two runs are compared by the digests that
@@ -96,6 +98,7 @@ pub(super) fn fingerprint(
     for (name, table) in &origin.tables {
         let files = table.files.as_ref().filter(|files| !files.iter().any(|path| is_transient(path)));
         values.extend(files.map(|files| (digest_name("files", name), json!(files))));
+        values.extend(table.options.as_ref().map(|options| (digest_name("options", name), json!(options))));
     }
     let digest = |value: Value| blake3::hash(value.to_string().as_bytes()).to_hex()[..DIGEST_DIGITS].to_owned();
     values.into_iter().map(|(name, value)| (name, digest(value))).collect()
@@ -155,7 +158,7 @@ impl DatasetWriter {
     /// Returns whether the commit of `run` explains why this job reads other rows from `table` than that run did.
     fn rereads(&self, table: &str, run: &DatasetRun) -> bool {
         match self.origin.tables.get(table) {
-            Some(TableOrigin { files, runs }) => {
+            Some(TableOrigin { files, runs, .. }) => {
                 let is_known = run.fingerprint.contains_key(&digest_name("files", table));
                 runs.contains(&run.id) && files.as_ref().is_some_and(|files| files.is_empty() || is_known)
             }
