@@ -27,6 +27,7 @@ _POLL_MS = 20
 _CLEANUP_MS = 4000
 _PROGRESS_PERIOD_S = 0.5
 _DECLINED = ("declined",)
+_WRITTEN = ("written",)
 # The commonest types that have no caveat.
 _PLAIN_TYPES = {own.id for own in (pa.null(), pa.int64(), pa.float64(), pa.string(), pa.large_string())}
 
@@ -302,6 +303,7 @@ def _wait(
             if message.startswith("warning: "):
                 warn(_titled(message.removeprefix("warning: "), titles))
 
+    output = None
     try:
         while (output := running.wait(_POLL_MS)) is None:
             if not is_attempt:
@@ -315,7 +317,9 @@ def _wait(
     except BaseException as error:
         running.interrupt()
         with suppress(Error):
-            running.wait(_CLEANUP_MS)
+            output = output or running.wait(_CLEANUP_MS)
+        if output == _WRITTEN:
+            error.add_note("the output is committed, so do not repeat the call")
         if isinstance(error, Error):
             # The job's error matters more than a warning that a filter turns into an exception.
             with suppress(Warning):
