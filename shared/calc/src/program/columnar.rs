@@ -93,6 +93,16 @@ impl OpenFile {
         Ok((path, reader))
     }
 
+    /// Returns the number of rows, if the table is a single file that a shard has opened.
+    pub(super) fn rows(&self) -> Option<u64> {
+        self.file.lock().as_ref().map(|(_, file)| file.rows())
+    }
+
+    /// Returns the same table with empty caches of its own, for a reader that has another memory budget.
+    pub(super) fn without_caches(&self) -> Self {
+        Self { file: Mutex::new(self.file.lock().clone()), ..Self::default() }
+    }
+
     /// Fails if the file has changed since it was opened.
     pub(super) fn check(&self) -> Result<(), RunError> {
         let open = self.file.lock();
@@ -258,8 +268,7 @@ impl Rows for ColumnarRows<'_> {
 
     fn output_array(&mut self, column: usize) -> Result<Option<ArrayRef>, StepError> {
         let array = self.reader.read_output(column).map_err(|error| at(&self.path, error))?;
-        let batch = RecordBatch::try_from_iter([("", array)]).map_err(|error| RunError::Output(error.to_string()))?;
-        Ok(filled_batch(&batch, &self.null_values, &self.decoded[column..=column])?.columns().first().cloned())
+        filled_array(array, &self.null_values, self.decoded[column]).map(Some)
     }
 
     fn select(&mut self, offsets: Option<&[u32]>) -> Result<bool, StepError> {
@@ -270,6 +279,12 @@ impl Rows for ColumnarRows<'_> {
     fn finish(&mut self, out: &mut ShardText) -> Result<(), StepError> {
         self.writer.as_mut().map_or(Ok(()), |writer| writer.finish(out))
     }
+}
+
+/// Like [`filled_batch`], for the table's `column`.
+pub(super) fn filled_array(array: ArrayRef, null_values: &[NullValue], column: usize) -> Result<ArrayRef, StepError> {
+    let batch = RecordBatch::try_from_iter([("", array)]).map_err(|error| RunError::Output(error.to_string()))?;
+    Ok(Arc::clone(filled_batch(&batch, null_values, &[column])?.column(0)))
 }
 
 /// Returns the size in bytes of a block's rows as Arrow arrays.

@@ -36,10 +36,11 @@ use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::block::{Block, Column, Decimals, RowError, RowState, Values, keep_rows};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::evaluation::EvalTier;
-use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar, TableSchema};
 use quipu_table::columnar::{ROW_BYTES_AT_ONCE, part_of_block};
 use quipu_table::render::{RESULT_BYTES_GUESS, RowRenderer};
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -76,7 +77,7 @@ impl JobProgram {
         if self.spec.selects_rows() {
             return Err(RunError::Input("a shard cannot sort or limit rows; compile JobSpec::shard_spec".into()));
         }
-        let task = ShardRun { range, input, lookups, control, memory };
+        let task = ShardRun { range, input, lookups, control, memory, depends_on_end: Cell::default() };
         let beside_others = {
             let _entered = memory.enter();
             run_shard(&task, self)
@@ -117,7 +118,8 @@ impl JobProgram {
         else {
             return Err(RunError::Input("the shards of this job have no record batches".into()));
         };
-        let (task, _entered) = (ShardRun { range, input, lookups, control, memory }, memory.enter());
+        let (task, _entered) =
+            (ShardRun { range, input, lookups, control, memory, depends_on_end: Cell::default() }, memory.enter());
         let rows = ColumnarRows::open(&task.range, input, self, schema, memory, Some((output, sink)));
         task.finish(&self.spec, rows.and_then(|rows| Shard::new(&task, self, 0)?.run(rows)))
     }
@@ -125,10 +127,12 @@ impl JobProgram {
 
 pub(super) struct ShardRun<'a> {
     pub(super) range: Range<u64>,
-    input: &'a ProgramInput,
+    pub(super) input: &'a ProgramInput,
     pub(super) lookups: &'a [Arc<LoadedLookup>],
     pub(super) control: &'a Arc<RunControl>,
     pub(super) memory: &'a Arc<RunMemory>,
+    /// Set if the output of any row may depend on where `range` ends, because of a [cutoff](super::cutoff).
+    pub(super) depends_on_end: Cell<bool>,
 }
 
 impl ShardRun<'_> {
@@ -174,14 +178,7 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
     match (&spec.kind, task.input) {
         (JobKind::Eval { .. }, ProgramInput::Formulas(formulas)) => run_eval(task, prepared, formulas),
         (JobKind::Map { schema, .. }, _) if schema.format.is_columnar() => {
-            let run = || {
-                if let Some(rows) = CopyingRows::open(&task.range, task.input, prepared, schema, task.memory)? {
-                    return Shard::new(task, prepared, 0)?.run(rows);
-                }
-                let rows = ColumnarRows::open(&task.range, task.input, prepared, schema, task.memory, None)?;
-                Shard::new(task, prepared, 0)?.run(rows)
-            };
-            let result = run();
+            let result = run_columnar(task, prepared, schema);
             // Check that the file is unchanged only after the run, because pages are read throughout the run.
             prepared.file.check()?;
             result
@@ -216,6 +213,25 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
         }
         (JobKind::Eval { .. }, _) => Err(RunError::Input("an eval shard came without its formulas".into()).into()),
     }
+}
+
+fn run_columnar(task: &ShardRun<'_>, prepared: &JobProgram, schema: &TableSchema) -> Result<ProgramOutput, StepError> {
+    if let Some(rows) = CopyingRows::open(&task.range, task.input, prepared, schema, task.memory)? {
+        return Shard::new(task, prepared, 0)?.run(rows);
+    }
+    let rows = ColumnarRows::open(&task.range, task.input, prepared, schema, task.memory, None)?;
+    let output = Shard::new(task, prepared, 0)?.run(rows)?;
+    if output.rows_left == 0 || !task.depends_on_end.get() {
+        return Ok(output);
+    }
+    // A shard that has ended early is recomputed with only the rows that it covered, and must then have the same output.
+    // So run a shorter range to its end.
+    let end = task.range.start + (output.rows / 2).next_multiple_of(BLOCK_ROWS);
+    drop(output);
+    task.control.begin();
+    let shorter = ShardRun { range: task.range.start..end, depends_on_end: Cell::default(), ..*task };
+    let output = run_columnar(&shorter, prepared, schema)?;
+    Ok(ProgramOutput { rows_left: output.rows_left + (task.range.end - end), ..output })
 }
 
 fn run_eval(task: &ShardRun<'_>, prepared: &JobProgram, formulas: &[String]) -> Result<ProgramOutput, StepError> {
@@ -335,6 +351,33 @@ pub(super) trait Rows {
     }
 }
 
+/// Filters the block that `rows` has filled last, and loads its deferred columns. Returns the remaining rows, and the
+/// errors of the cells that are read as null.
+pub(super) fn load_block<'f>(
+    spec: &JobSpec,
+    rows: &mut dyn Rows,
+    filter: Option<&'f mut FilterRun<'_>>,
+    block: &mut Block,
+) -> Result<(BlockRows<'f>, Vec<RowError>), StepError> {
+    let JobSpec { on_error, end_row, .. } = *spec;
+    let mut unreadable = match on_error {
+        // In a sample, a bad row means that a single draw failed. That draw is null, and the row is kept.
+        OnError::Null if matches!(spec.kind, JobKind::Sample { .. }) => std::mem::take(&mut block.bad_rows),
+        OnError::Null => take_cell_errors(block),
+        OnError::Fail | OnError::Skip => Vec::new(),
+    };
+    unreadable.retain(|error| end_row.is_none_or(|end| error.row < end));
+    let mut own = BlockRows { offsets: None, is_tested: false, end_row };
+    if let Some(filter) = filter
+        && end_row.is_none_or(|end| block.first_row + block.len as u64 <= end)
+    {
+        own.is_tested = filter.apply(rows, block)?;
+        own.offsets = filter.offsets();
+    }
+    (0..block.columns.len()).try_for_each(|column| rows.load(column, own.offsets, block))?;
+    Ok((own, unreadable))
+}
+
 /// Keeps only the rows `kept` of `block` and `values`, which hold the source's rows at `offsets`. Returns the offsets of
 /// the kept rows.
 pub(super) fn narrow((block, values): (&mut Block, &mut [Values]), offsets: Option<&[u32]>, kept: &[u32]) -> Vec<u32> {
@@ -433,7 +476,7 @@ impl<'a> Shard<'a> {
             task,
             spec: &prepared.spec,
             filter: prepared.filter.as_ref(),
-            threshold: Threshold::for_job(prepared, task.input, task.memory),
+            threshold: Threshold::for_job(prepared, task),
             duplicates: DuplicateSearch::for_job(prepared, task.memory),
             fill: BlockFill::new(prepared),
             formulas: FormulaRun::new(
@@ -472,7 +515,7 @@ impl<'a> Shard<'a> {
         let mut block = Block::default();
         let mut values: Vec<Values> = Vec::new();
         let mut rows_left = 0;
-        let JobSpec { on_error, end_row, .. } = *self.spec;
+        let on_error = self.spec.on_error;
         let mut filter =
             self.filter.map(|filter| FilterRun::new(filter, self.task.memory, self.task.control)).transpose()?;
         let mut threshold = self.threshold.take();
@@ -499,23 +542,7 @@ impl<'a> Shard<'a> {
                 self.skip(counted)?;
                 continue;
             }
-            let mut unreadable = match on_error {
-                // In a sample, a bad row means that a single draw failed. That draw is null, and the row is kept.
-                OnError::Null if matches!(self.spec.kind, JobKind::Sample { .. }) => {
-                    std::mem::take(&mut block.bad_rows)
-                }
-                OnError::Null => take_cell_errors(&mut block),
-                OnError::Fail | OnError::Skip => Vec::new(),
-            };
-            unreadable.retain(|error| end_row.is_none_or(|end| error.row < end));
-            let mut own = BlockRows { offsets: None, is_tested: false, end_row };
-            if let Some(filter) = filter.as_mut()
-                && end_row.is_none_or(|end| block.first_row + len <= end)
-            {
-                own.is_tested = filter.apply(&mut rows, &mut block)?;
-                own.offsets = filter.offsets();
-            }
-            (0..block.columns.len()).try_for_each(|column| rows.load(column, own.offsets, &mut block))?;
+            let (mut own, unreadable) = load_block(self.spec, &mut rows, filter.as_mut(), &mut block)?;
             let may_skip = self.rows > 0 && on_error == OnError::Fail && self.reducers.is_none();
             if may_skip && self.formulas.has_only_duplicates(&block, len, own.is_tested) && rows.select(Some(&[]))? {
                 self.skip(counted)?;
@@ -588,6 +615,7 @@ impl<'a> Shard<'a> {
             let bytes = reducers.to_bytes().into();
             return Ok(self.output(bytes, None, rows_left));
         }
+        threshold.map_or(Ok(()), Threshold::finish)?;
         rows.finish(&mut self.out)?;
         let empty = ShardText::new(self.task.memory, 0)?;
         let (bytes, charge) = std::mem::replace(&mut self.out, empty).into_bytes();

@@ -2,14 +2,14 @@
 //! other columns are read or rendered.
 //!
 //! The threshold is the `limit`-th smallest sort key so far. It is applied after the formulas, so it does not change
-//! which rows fail. It depends only on the shard's own rows and on the file's [cutoff](super::cutoff), so all
+//! which rows fail. It depends only on the shard's own rows and on its [cutoff](super::cutoff), so all
 //! attempts at a shard have the same output.
 
+use super::JobProgram;
 use super::cutoff::CutoffSearch;
 use super::key_encoding::{KeyEncoder, numeric_keys};
-use super::run::{Rows, narrow};
+use super::run::{Rows, ShardRun, narrow};
 use super::sort_keys::sort_column;
-use super::{JobProgram, ProgramInput};
 use crate::error::{RunError, StepError};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
@@ -31,11 +31,32 @@ const KEY_BYTES: u64 = 64;
 /// An encoded sort key, and the [rank](ranks) of its first column.
 type RankedKey = (Box<[u8]>, f64);
 
-struct KeySource {
+#[derive(Clone, Copy)]
+pub(super) struct KeySource {
     /// The index among the typed columns of the output.
-    column: usize,
-    descending: bool,
+    pub(super) column: usize,
+    pub(super) descending: bool,
     is_stringified: bool,
+}
+
+impl KeySource {
+    /// Returns the key's column for `block` and `values`, which hold the source's rows at `offsets`.
+    pub(super) fn read(
+        &self,
+        output: &OutputColumns,
+        rows: &mut dyn Rows,
+        (block, values): (&Block, &[Values]),
+        offsets: Option<&[u32]>,
+    ) -> Result<ArrayRef, StepError> {
+        let array = match stored_array(rows, output.input_of(self.column), offsets)? {
+            Some(stored) => stored,
+            None => output.column(self.column, block, values).map_err(failed)?,
+        };
+        Ok(match array.as_string_opt::<i32>() {
+            Some(texts) if self.is_stringified => numeric_keys(texts),
+            _ => array,
+        })
+    }
 }
 
 pub(super) struct Threshold<'a> {
@@ -82,7 +103,7 @@ impl JobProgram {
 impl<'a> Threshold<'a> {
     /// Creates the threshold, or returns `None` unless the job's rows are sorted and have a small enough limit. Also
     /// returns `None` for an invalid sort key, which the sort reports later.
-    pub(super) fn for_job(job: &'a JobProgram, input: &'a ProgramInput, memory: &'a RunMemory) -> Option<Self> {
+    pub(super) fn for_job(job: &'a JobProgram, task: &'a ShardRun<'a>) -> Option<Self> {
         let (limit, output) = job.threshold_rows().zip(job.output.as_ref())?;
         let (fields, stringified) = (output.schema().fields(), job.stringified_columns());
         let names = Vec::from_iter(fields.iter().map(|field| field.name().as_str()));
@@ -93,9 +114,9 @@ impl<'a> Threshold<'a> {
             keys.push(KeySource { column, descending: key.descending, is_stringified });
         }
         let types = keys.iter().map(|key| (fields[key.column].data_type().clone(), key.descending));
-        let (encoder, charge) = (KeyEncoder::new(types.collect()).ok()?, memory.charge(0).ok()?);
+        let (encoder, charge) = (KeyEncoder::new(types.collect()).ok()?, task.memory.charge(0).ok()?);
         let first = keys.first().filter(|key| !key.is_stringified);
-        let search = first.and_then(|key| CutoffSearch::new(job, input, output.input_of(key.column)?, key.descending));
+        let search = first.and_then(|key| CutoffSearch::new(job, task, *key));
         Some(Self {
             output,
             keys,
@@ -107,8 +128,13 @@ impl<'a> Threshold<'a> {
             search,
             offsets: Vec::new(),
             charge,
-            memory,
+            memory: task.memory,
         })
+    }
+
+    /// Fails, so that the shard is retried, if a transient error has left it with more rows than other attempts have.
+    pub(super) fn finish(self) -> Result<(), RunError> {
+        self.search.and_then(|search| search.transient_error).map_or(Ok(()), Err)
     }
 
     /// Removes the rows beyond the threshold from `block` and `values`, which hold the source's rows at `offsets`.
@@ -124,16 +150,7 @@ impl<'a> Threshold<'a> {
             return Ok(offsets);
         }
         let output = self.output;
-        let kept = self.passing(output.states(values), &mut |key| {
-            let array = match stored_array(rows, output.input_of(key.column), offsets)? {
-                Some(stored) => stored,
-                None => output.column(key.column, block, values).map_err(failed)?,
-            };
-            Ok(match array.as_string_opt::<i32>() {
-                Some(texts) if key.is_stringified => numeric_keys(texts),
-                _ => array,
-            })
-        })?;
+        let kept = self.passing(output.states(values), &mut |key| key.read(output, rows, (block, values), offsets))?;
         if kept.len() == block.len {
             return Ok(offsets);
         }
@@ -151,7 +168,7 @@ impl<'a> Threshold<'a> {
         let first = read(&self.keys[0])?;
         let ranks = ranks(&first, self.keys[0].descending);
         if let Some(search) = &mut self.search {
-            self.cutoff = self.cutoff.min(search.cutoff(&ranks)?);
+            self.cutoff = self.cutoff.min(search.cutoff(&ranks, states));
         }
         let rows = UInt32Array::from(self.candidates(&ranks, states));
         if rows.is_empty() {

@@ -1,7 +1,7 @@
 //! Opens the Parquet or Arrow files of a dataset's shard, and locates the dataset's columns in them.
 
 use super::schema::positions_in_part;
-use super::slices::PartSlice;
+use super::slices::{PartSlice, TextSpan};
 use super::{PartBytes, PartSlices};
 use crate::TableError;
 use crate::read::scalar_of;
@@ -12,6 +12,7 @@ use quipu_columnar::{ColumnOrigin, ColumnarFile, ColumnarReader, FileSlice, Kept
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::job::{ColumnType, TableSchema};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Maximum number of files that stay open after a shard ends, because adjacent shards often share a file.
@@ -31,6 +32,22 @@ struct OpenPart {
 }
 
 impl PartSlices {
+    /// Returns the slices of Parquet or Arrow files that hold `rows`, which are counted from the first row of these.
+    #[must_use]
+    pub fn columnar_subset(&self, rows: Range<u64>) -> Self {
+        let (mut slices, mut first) = (Vec::new(), 0);
+        for (slice, sent) in &self.slices {
+            let len = slice.rows.end - slice.rows.start;
+            let [start, end] = [rows.start, rows.end].map(|row| slice.rows.start + row.saturating_sub(first).min(len));
+            if start < end {
+                let (part, dir, text) = (slice.part.clone(), slice.dir.clone(), TextSpan::default());
+                slices.push((PartSlice { part, dir, rows: start..end, text, ..*slice }, sent.clone()));
+            }
+            first += len;
+        }
+        Self { slices, opener: Arc::clone(&self.opener) }
+    }
+
     /// Creates a reader of the slices' rows, which are in Parquet or Arrow files.
     ///
     /// # Errors
