@@ -1,0 +1,97 @@
+"""Tables that are stored in the order of a column, so that cutoffs and statistics let jobs skip rows."""
+
+import io
+import json
+from collections.abc import Callable
+from itertools import pairwise
+from random import Random
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from .commands import Command
+from .running import Trial, require
+
+# Enough blocks for the search for a cutoff to take several steps.
+ROWS = 40_000
+# Options that drop rows, each with the test of the ids that it keeps.
+SELECTIONS: list[tuple[str, Callable[[int], bool]]] = [
+    ("", lambda _: True),
+    ("--where=id%37==1", lambda n: n % 37 == 1),
+    ("--where=id>=9000&&id<25000", lambda n: 9000 <= n < 25_000),
+    ("--set=x=1%(id%3) --on-error=skip", lambda n: n % 3 > 0),
+    ("--let=pair=id-id%2 --unique=pair", lambda n: n % 2 == 0),
+]
+# The number of files, and whether they are uploaded to the cluster.
+LAYOUTS = [(1, False), (5, False), (2, True)]
+NESTED_TYPES = {
+    "geo": pa.struct([("lat", pa.int64()), ("tags", pa.list_(pa.string()))]),
+    "items": pa.list_(pa.struct([("n", pa.int64())])),
+}
+
+
+def files_of(rng: Random, table: pa.Table, count: int, extension: str) -> dict[str, bytes]:
+    files = {}
+    for start, end in pairwise([0, *sorted(rng.sample(range(1, len(table)), count - 1)), len(table)]):
+        out, group_rows = io.BytesIO(), len(table) // rng.choice([7, 23])
+        if extension == "parquet":
+            pq.write_table(
+                table[start:end], out, row_group_size=group_rows, use_dictionary=rng.random() < 0.5,
+                write_page_index=True, data_page_size=64, write_batch_size=group_rows // 4,
+            )  # fmt: skip
+        else:
+            with pa.ipc.new_file(out, table.schema) as writer:
+                writer.write_table(table[start:end], max_chunksize=group_rows)
+        files[f"t/{start:06}.{extension}"] = out.getvalue()
+    return files
+
+
+def rows_of(trial: Trial, files: dict[str, bytes], query: str, on_cluster: bool = False) -> list[dict[str, object]]:
+    command = Command(["map", "t" if len(files) > 1 else min(files), "-O", "ndjson", *query.split()], files)
+    outcome = trial.execute(command, on_cluster)
+    require(outcome.exit == 0, f"exit code {outcome.exit}: {outcome.stderr.strip()}")
+    return [json.loads(line) for line in outcome.stdout.splitlines()]
+
+
+def latest_rows(trial: Trial, seed: str) -> None:
+    """A limited sort of a roughly ordered table gives the first rows of a stable sort."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    (options, keeps), (count, on_cluster) = SELECTIONS[number % len(SELECTIONS)], LAYOUTS[number % len(LAYOUTS)]
+    sign, ties, jitter = rng.choice([1, -1]), rng.choice([1, 1, 5]), rng.choice([0, 300])
+    keys = {n: sign * (int(n + jitter * rng.random()) // ties) for n in range(ROWS) if rng.random() < 0.95}
+    # An outlier is within the limit, but far from the rows that give the cutoff.
+    keys |= {rng.randrange(ROWS // 3, ROWS // 2): far for far in (-2 * ROWS, 2 * ROWS)}
+    table = pa.table({"id": range(ROWS), "k": list(map(keys.get, range(ROWS)))})
+    # Only a single file has a cutoff if it is stored in the order of the sort.
+    descends, limit = (sign > 0) == (count > 1 or rng.random() < 0.7), rng.choice([20, 200])
+    key, computed = rng.choice([("k", ""), ("k", ""), ("twice", "--set=twice=2*k")])
+    files = files_of(rng, table, count, rng.choice(["parquet", "parquet", "arrow"]))
+    rows = rows_of(trial, files, f"{options} {computed} --sort={key}{':desc' * descends} --limit={limit}", on_cluster)
+    expected = sorted(filter(keeps, sorted(keys)), key=keys.__getitem__, reverse=descends)[:limit]
+    ids = [row["id"] for row in rows]
+    require(ids == expected, f"the ids are {ids} in place of {expected}")
+
+
+def nested_pruning(trial: Trial, seed: str) -> None:
+    """A filter that rules out row groups leaves the nested cells of the other rows unchanged."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+
+    def row_of(n: int) -> dict[str, object]:
+        cells = {"geo": {"lat": -n, "tags": [f"t{n}"] * (n % 3)}, "items": [{"n": n}] * (n % 4)}
+        return {name: cell if rng.random() < 0.9 else None for name, cell in cells.items()} | {"id": n}
+
+    rows = list(map(row_of, range(5000)))
+    # The nested columns come first, so that the index of `id` differs from that of its Parquet column.
+    table = pa.Table.from_pylist(rows, pa.schema(NESTED_TYPES | {"id": pa.int64()}))
+    low, high = rng.randrange(800, 1600), rng.randrange(3800, 4700)
+    condition = f"(id>={low}&&id<{low + 300}||id>={high}&&id<{high + 300})"
+    expected = rows[low : low + 300] + rows[high : high + 300]
+    if number // 2 % 2:
+        condition, expected = f"{condition}&&geo.lat<0", [row for row in expected if row["geo"]]
+    found = rows_of(trial, files_of(rng, table, 1 + 2 * (number % 2), "parquet"), f"--where={condition}")
+    require(len(found) == len(expected), f"{len(found)} rows in place of {len(expected)}")
+    for wanted, row in zip(expected, found, strict=True):
+        require(row == wanted, f"{row} in place of {wanted}")
+
+
+CHECKS = {latest_rows: len(SELECTIONS) * len(LAYOUTS), nested_pruning: 4}
