@@ -8,7 +8,7 @@ use crate::hosted::CollectedRows;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_calc::budget::ByteBudget;
-use quipu_calc::memory::RunMemory;
+use quipu_calc::memory::{BudgetGrowth, RunMemory};
 use quipu_calc::program::{JobProgram, ProgramOutput};
 use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::columnar::MemoryTable;
@@ -64,7 +64,10 @@ impl<'a> ShardRunner<'a> {
         let threads = if config.worker.slots == 0 { quipu_calc::cores() as u32 } else { config.worker.slots };
         let budget =
             ByteBudget::new("worker.memory_bytes_max", config.worker.memory_bytes(threads, memory_bytes_max()));
-        let input = MemoryInput::open(table, spec, Arc::clone(&host.control), RunMemory::new(budget))?;
+        let growth = BudgetGrowth { slots: threads, bytes_max: config.worker.wide_table_bytes_max() };
+        let memory = RunMemory::growing(budget, growth);
+        memory.fit_columns(table.types().fields().len());
+        let input = MemoryInput::open(table, spec, Arc::clone(&host.control), memory)?;
         Some(Self { rows: input.table.rows(), input, threads, spread, config, host })
     }
 
@@ -178,5 +181,34 @@ impl<'a> ShardRunner<'a> {
             rows.start = rows.end - rows_left;
         }
         Some(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_schema::{DataType, Field, Schema};
+    use quipu_spec::job::JobKind;
+
+    /// Returns the memory budget of one slot for a table with this many columns.
+    fn budget_bytes(columns: usize, configured_bytes: u64) -> u64 {
+        let fields = Vec::from_iter((0..columns).map(|index| Field::new(format!("c{index}"), DataType::Int64, true)));
+        let file = tempfile::tempfile().unwrap();
+        let table = MemoryTable::attach(&file, Arc::new(Schema::new(fields)), &[], Vec::new()).unwrap();
+        let (mut config, host) = (Config::default(), CommandHost::default());
+        (config.worker.slots, config.worker.memory_bytes_max) = (1, configured_bytes);
+        let spec = JobSpec::new(JobKind::Eval { formulas: Vec::new() });
+        ShardRunner::new(table, &spec, &config, &host, |_, work| work()).unwrap().input.memory.budget().max()
+    }
+
+    #[test]
+    fn default_memory_grows_with_the_columns() {
+        let grown = (memory_bytes_max().unwrap_or(0) / 4).min(800 << 20);
+        assert_eq!(budget_bytes(100, 0), grown.max(budget_bytes(1, 0)));
+    }
+
+    #[test]
+    fn configured_memory_does_not_grow() {
+        assert_eq!(budget_bytes(100, 64 << 20), 64 << 20);
     }
 }
