@@ -6,8 +6,10 @@ use crate::cmd::output_args::{DatasetArgs, LimitArgs, RejectArgs};
 use crate::cmd::{Context, argv, parse};
 use crate::failure::Failure;
 use clap::Args;
+use quipu_calc::formula::{ErrorCode, Formula};
 use quipu_dataset::names_files;
 use quipu_run::QueryRun;
+use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Draw, Reduction, Scalar};
 use quipu_spec::query::Query;
 
@@ -127,6 +129,7 @@ impl MapJob {
         let needs_none = has_columns
             || (is_only && self.input.shared && self.formula.as_deref().is_some_and(has_table_name))
             || starts_with_table
+            || self.formula.as_deref().is_some_and(can_only_be_path)
             || (is_only && self.formula.as_deref().is_some_and(|word| word == "-" || names_files(word)))
             || self.common.columns.may_stand_alone(is_only)
             || (!reduced.is_empty() && (say_what || is_only));
@@ -167,6 +170,18 @@ impl QueryArgs for MapJob {
     fn is_verbose(&self) -> bool {
         self.input.verbose
     }
+}
+
+/// Returns whether `word` looks like a path, and would be a syntax error whatever the table's columns are.
+fn can_only_be_path(word: &str) -> bool {
+    let is_invalid = |text: &str| {
+        Formula::parse(text, &FormulaLimits::default()).is_err_and(|error| {
+            matches!(error.code, ErrorCode::UnmatchedComment | ErrorCode::MissingOperand | ErrorCode::UnexpectedEnd)
+        })
+    };
+    // The meaning of other characters, and of a single `=`, may depend on the variables and functions in scope.
+    let is_plain = word.chars().all(|char| char.is_alphanumeric() || "/*?=._-".contains(char));
+    is_plain && word.contains('/') && is_invalid(word) && is_invalid(&word.replace('=', "=="))
 }
 
 fn is_table_extension(extension: &str) -> bool {
