@@ -141,6 +141,7 @@ fn hash_number(number: Numeric) -> u64 {
 
 impl Aggregator for DistinctAggregator {
     type State = SeenValues;
+    const IGNORES_REPEATS: bool = true;
 
     fn add(&self, state: &mut SeenValues, rows: &AggregateRows<'_>, row: usize) {
         state.insert(hash_of(&rows.values.column.get(row)));

@@ -2,11 +2,14 @@
 //!
 //! All groups share one window of exponents for each column, so a row is added without rescaling or overflow checks.
 //! A cell has a count and then these sums, of two words each: `y`, and both halves of `y * y`; with two columns also
-//! `x`, and both halves of `x * x` and of `x * y`.
+//! `x`, and both halves of `x * x` and of `x * y`. One of two columns may hold ints, which serve as their own mantissas.
 
 use super::dyadic::{ExactSum, ProductSum, SHIFT_MAX};
 use crate::prefetch::{ROWS_AHEAD, prefetch_whole};
 use multiversion::multiversion;
+use quipu_kernel::columns::bounds;
+use quipu_spec::block::Column;
+use std::iter::zip;
 
 /// The difference between the greatest and the least exponent of a window.
 const WINDOW_BITS: u32 = 22;
@@ -27,8 +30,18 @@ pub(super) const PRODUCTS_WIDTH: usize = 17;
 pub(super) struct ExponentWindow(u32);
 
 impl ExponentWindow {
-    /// Returns the `current` window, or a new one if there is none, provided that it contains nearly all `floats`.
-    pub(super) fn covering(floats: &[f64], current: Option<Self>) -> Option<Self> {
+    /// The window whose unit is 1.
+    const INTS: Self = Self(1075);
+
+    /// Returns the `current` window, or a new one if there is none, provided that it contains nearly all of `column`.
+    pub(super) fn covering(column: &Column, current: Option<Self>) -> Option<Self> {
+        let floats = match column {
+            Column::Float(floats) => floats,
+            Column::Int(ints) if current.is_none_or(|own| own == Self::INTS) && fit_mantissas(ints) => {
+                return Some(Self::INTS);
+            }
+            _ => return None,
+        };
         let window = current.unwrap_or_else(|| {
             let top = super::totals::greatest_exponent(floats).cast_unsigned() + MARGIN_BITS;
             Self(top.clamp(WINDOW_BITS + 1, FIELD_MAX) - WINDOW_BITS)
@@ -50,6 +63,12 @@ impl ExponentWindow {
         let mantissa = ((bits & ((1 << 52) - 1) | 1 << 52) & unless_zero).cast_signed();
         ((mantissa ^ sign).wrapping_sub(sign), (bits << 1 >> 53).wrapping_sub(self.0.into()) & unless_zero)
     }
+}
+
+/// Returns whether no int has more bits than the mantissa of a float.
+pub(super) fn fit_mantissas(ints: &[i64]) -> bool {
+    let (least, greatest) = bounds(ints);
+    least.unsigned_abs().max(greatest.unsigned_abs()) < 1 << f64::MANTISSA_DIGITS
 }
 
 #[multiversion(targets("x86_64+avx2"))]
@@ -89,21 +108,44 @@ fn add_product(cell: &mut [i64], index: usize, a: (i64, u64), b: (i64, u64)) {
     add_term(cell, index + 1, ((product >> SHIFT_MAX) as i64, a.1 + b.1));
 }
 
-/// Adds each row to the cell of its group, if there is one. Returns the rows that were left out as outliers.
-#[inline(never)]
-pub(super) fn add_rows<const WIDTH: usize>(
+/// Adds each float to the cell of its group, if there is one. Returns the rows that were left out as outliers.
+pub(super) fn add_squares(cells: &mut [i64], groups: &[u32], window: ExponentWindow, floats: &[f64]) -> Vec<usize> {
+    add_rows::<SQUARES_WIDTH>(cells, groups, floats.iter().map(|y| [window.split(*y); 2]))
+}
+
+/// Like [`add_squares`], for two columns, of which one may hold ints.
+pub(super) fn add_products(
     cells: &mut [i64],
     groups: &[u32],
-    windows: [ExponentWindow; 2],
-    [ys, xs]: [&[f64]; 2],
+    [first, second]: [ExponentWindow; 2],
+    columns: [&Column; 2],
+) -> Vec<usize> {
+    match columns {
+        [Column::Float(ys), Column::Float(xs)] => {
+            add_rows::<PRODUCTS_WIDTH>(cells, groups, zip(ys, xs).map(|(y, x)| [first.split(*y), second.split(*x)]))
+        }
+        [Column::Float(ys), Column::Int(xs)] => {
+            add_rows::<PRODUCTS_WIDTH>(cells, groups, zip(ys, xs).map(|(y, x)| [first.split(*y), (*x, 0)]))
+        }
+        [Column::Int(ys), Column::Float(xs)] => {
+            add_rows::<PRODUCTS_WIDTH>(cells, groups, zip(ys, xs).map(|(y, x)| [(*y, 0), second.split(*x)]))
+        }
+        _ => unreachable!("other columns have another layout"),
+    }
+}
+
+/// `terms` has the mantissa and the shift of `y` and of `x` in each row.
+#[inline(never)]
+fn add_rows<const WIDTH: usize>(
+    cells: &mut [i64],
+    groups: &[u32],
+    terms: impl Iterator<Item = [(i64, u64); 2]>,
 ) -> Vec<usize> {
     let (cells, mut excluded, mut refused) = (cells.as_chunks_mut::<WIDTH>().0, [0; WIDTH], Vec::new());
-    for (row, ((group, y), x)) in groups.iter().zip(ys).zip(xs).enumerate() {
+    for (row, (group, [y, x])) in zip(groups, terms).enumerate() {
         if let Some(later) = groups.get(row + ROWS_AHEAD / 2) {
             prefetch_whole(cells.get(*later as usize).unwrap_or(&excluded));
         }
-        let y = windows[0].split(*y);
-        let x = if WIDTH == PRODUCTS_WIDTH { windows[1].split(*x) } else { y };
         if y.1 > WINDOW_BITS.into() || x.1 > WINDOW_BITS.into() {
             refused.push(row);
             continue;

@@ -12,9 +12,12 @@ mod leaders;
 mod product;
 mod quantiles;
 mod ranked;
+mod repeats;
 mod shape;
 mod states;
 mod sums;
+#[cfg(test)]
+mod tests;
 mod texts;
 mod totals;
 mod word_log;
@@ -23,9 +26,10 @@ pub use quantiles::VALUES_KEPT_MAX;
 pub(super) use quantiles::state_of_sketch;
 
 use super::{DISTINCT_EXACT_MAX, ReduceError};
+use float_products::fit_mantissas;
 use leaders::Leaders;
-use quipu_kernel::decimal::to_float;
-use quipu_spec::block::{Block, Column, Values};
+use quipu_kernel::decimal::{nearest_float, to_float};
+use quipu_spec::block::{Block, Column, Decimals, Values};
 use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
 use states::{AnyStates, new_states};
 use std::fmt::Debug;
@@ -34,6 +38,17 @@ use totals::{Needs, TotalsLayout};
 
 /// The group index of an excluded row.
 pub(super) const NO_GROUP: u32 = u32::MAX;
+
+/// Returns the rows that have a group, without a branch for each row.
+fn included_rows(groups: &[u32]) -> Vec<usize> {
+    let (mut rows, mut len) = (vec![0; groups.len()], 0);
+    for (row, group) in groups.iter().enumerate() {
+        rows[len] = row;
+        len += usize::from(*group != NO_GROUP);
+    }
+    rows.truncate(len);
+    rows
+}
 
 /// An aggregator's view of a block.
 struct AggregateRows<'a> {
@@ -109,6 +124,8 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     fn add_words(&self, _state: &mut Self::State, _words: &[u64]) {}
     /// The number of words up to which a state keeps them all, if it does. A [`word_log::WordLog`] can then hold them.
     const WORDS_KEPT: Option<usize> = None;
+    /// Whether adding a word again leaves a state unchanged. A [`repeats::RepeatFilter`] can then drop it.
+    const IGNORES_REPEATS: bool = false;
     /// Like [`Self::add_quickly`], for a word.
     #[inline(always)]
     fn add_word_quickly(&self, _state: &mut Self::State, _word: u64) -> bool {
@@ -132,6 +149,12 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     /// whether the column was added.
     fn add_all(&self, _state: &mut Self::State, _column: &Column) -> bool {
         false
+    }
+    /// Adds or rules out rows of a block without changing [`Self::heap_bytes`], and returns those that still need
+    /// [`Self::add`]. `groups` has each row's index in `states`, or [`NO_GROUP`]. After `None`, nothing was added.
+    #[inline(always)]
+    fn add_block(&self, _states: &mut [Self::State], _rows: &AggregateRows<'_>, _groups: &[u32]) -> Option<Vec<usize>> {
+        None
     }
     /// Appends the serialized state. The same rows always give the same bytes.
     fn write(&self, state: &Self::State, out: &mut Vec<u8>);
@@ -227,6 +250,11 @@ impl AggregatorKind {
             // `ReducerSet` computes them without an aggregator.
             (R::Count | R::Argmin | R::Argmax | R::Histogram { .. }, _) => Self::Count,
         }
+    }
+
+    /// Returns whether the aggregator reads a decimal as the nearest float.
+    fn rounds_decimals(self) -> bool {
+        matches!(self, Self::Spread | Self::Pair { .. } | Self::Product | Self::Shape)
     }
 
     fn states<'a>(
@@ -340,10 +368,11 @@ impl Accumulators {
     /// block holds only selected rows of a source block, `offsets` gives their positions in the source block.
     pub(super) fn push(&mut self, block: &Block, columns: &[&Values], groups: Option<&[u32]>, offsets: Option<&[u32]>) {
         for (column, kind, states) in &mut self.aggregators {
-            let second = *column + usize::from(matches!(kind, AggregatorKind::Pair { .. }));
-            if let (Some(values), Some(second)) = (columns.get(*column), columns.get(second)) {
-                states.push(&AggregateRows { block, values, second, offsets }, groups);
-            }
+            let last = *column + usize::from(matches!(kind, AggregatorKind::Pair { .. }));
+            let Some(arguments) = columns.get(*column..=last) else { continue };
+            let floats = [0, 1].map(|at| decimals_as_floats(arguments.get(at).filter(|_| kind.rounds_decimals())?));
+            let [values, second] = [0, arguments.len() - 1].map(|at| floats[at].as_ref().unwrap_or(arguments[at]));
+            states.push(&AggregateRows { block, values, second, offsets }, groups);
         }
     }
 
@@ -405,6 +434,20 @@ impl Accumulators {
     pub(super) fn memory_bytes(&self) -> usize {
         self.aggregators.iter().map(|(.., states)| states.memory_bytes()).sum()
     }
+}
+
+/// Converts a column of decimals to the nearest floats. Returns `None` for other columns, and for decimals that are too
+/// long to convert by a division, because converting their excluded rows would be slow.
+fn decimals_as_floats(values: &Values) -> Option<Values> {
+    let Column::Decimal(Decimals::Scaled { units, scale }) = &values.column else { return None };
+    // A power of ten is exact as a float if its power of five is.
+    let divides = 5_i64.checked_pow((*scale).into()).is_some_and(|power| fit_mantissas(&[power]));
+    (divides && fit_mantissas(units)).then(|| Values {
+        first_row: values.first_row,
+        column: Column::Float(units.iter().map(|units| nearest_float((*units).into(), *scale)).collect()),
+        states: values.states.clone(),
+        errors: Vec::new(),
+    })
 }
 
 /// A value converted to an int or a float for aggregation. Booleans become 0 and 1, dates become offsets from the Unix

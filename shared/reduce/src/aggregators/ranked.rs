@@ -1,7 +1,7 @@
 //! Aggregators that select values by row number or by rank. Among equal values, the one in the lowest row comes first.
 
 use super::leaders::Leaders;
-use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric, included_rows};
 use crate::ReduceError;
 use crate::cells::{put_cells, skip_cell, take_cell};
 use crate::encoding::{SIGN, from_ordered_bits, ordered_bits, put, put_count, put_int, take, take_count, take_int};
@@ -45,6 +45,24 @@ impl Aggregator for EdgeAggregator {
 
     fn add(&self, state: &mut Self::State, rows: &AggregateRows<'_>, row: usize) {
         self.offer(state, rows.number(row), || rows.values.column.get(row).into());
+    }
+
+    /// Selects the block's first or last row of each group.
+    fn add_block(&self, states: &mut [Self::State], _: &AggregateRows<'_>, groups: &[u32]) -> Option<Vec<usize>> {
+        // With more groups than rows, few rows could be ruled out.
+        if states.len() > groups.len() {
+            return None;
+        }
+        let (mut is_wanted, mut edges, mut len) = (vec![true; states.len()], vec![0; states.len()], 0);
+        // Excluded rows share an entry, because nulls make a branch unpredictable.
+        is_wanted.push(false);
+        for step in 0..groups.len() {
+            let Some(edge) = edges.get_mut(len) else { break };
+            *edge = if self.last { groups.len() - 1 - step } else { step };
+            len += usize::from(std::mem::take(&mut is_wanted[states.len().min(groups[*edge] as usize)]));
+        }
+        edges.truncate(len);
+        Some(edges)
     }
 
     fn write(&self, state: &Self::State, out: &mut Vec<u8>) {
@@ -300,6 +318,22 @@ impl Aggregator for RankedAggregator {
             }
             _ => false,
         }
+    }
+
+    /// Selects the strings of a single group that can be among its best rows, without copying any.
+    fn add_block(&self, states: &mut [RankedRows], rows: &AggregateRows<'_>, groups: &[u32]) -> Option<Vec<usize>> {
+        let ([state], Column::String(texts)) = (states, &rows.values.column) else { return None };
+        let by_rank = |a: &str, b: &str| if self.highest { b.cmp(a) } else { a.cmp(b) };
+        let mut best = included_rows(groups);
+        if let Some(RankedRow { value: InputCell::String(worst), row: known, .. }) = state.rows.get(self.rows_max() - 1)
+        {
+            best.retain(|row| by_rank(&texts[*row], worst).then_with(|| rows.number(*row).cmp(known)).is_le());
+        }
+        if best.len() > self.rows_max() {
+            best.select_nth_unstable_by(self.rows_max() - 1, |a, b| by_rank(&texts[*a], &texts[*b]).then(a.cmp(b)));
+            best.truncate(self.rows_max());
+        }
+        Some(best)
     }
 
     fn leaders(&self) -> Option<Leaders> {

@@ -3,6 +3,7 @@
 use super::dyadic::Dyadic;
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::encoding::{absorb_count, put, put_count, take, take_count};
+use crate::prefetch::prefetch_whole;
 use crate::{ReduceError, wide};
 use quipu_spec::block::Column;
 use quipu_spec::job::Reduction;
@@ -11,6 +12,8 @@ use quipu_spec::job::Reduction;
 const BAND_EXPONENTS: usize = 12;
 /// The power k of a 64-bit mantissa has k limbs, so the first four powers have ten.
 const LIMBS: usize = 10;
+/// The number of highest bands that are prefetched. Ordinary data has no more.
+const PREFETCHED_BANDS: usize = 3;
 
 #[derive(Clone, Debug)]
 pub(super) struct ShapeAggregator;
@@ -123,6 +126,11 @@ impl Aggregator for ShapeAggregator {
             - product(&[3], &[s1, s1, s1, s1]);
         let excess = product(&[n - 1, n + 1], &[&m4]) - product(&[3, n - 1, n - 1], &[m2, m2]);
         Ok(excess.over(&product(&[n - 2, n - 3], &[m2, m2])).into())
+    }
+
+    #[inline]
+    fn prefetch_heap(state: &PowerSums) {
+        state.bands.iter().rev().take(PREFETCHED_BANDS).for_each(prefetch_whole);
     }
 
     fn heap_bytes(state: &PowerSums) -> usize {

@@ -1,6 +1,7 @@
 //! The states of one aggregator for all groups, and the loops that add a block to them.
 
 use super::leaders::Leaders;
+use super::repeats::{RepeatFilter, retain_words};
 use super::totals::{Needs, Totals};
 use super::word_log::WordLog;
 use super::{AggregateResult, AggregateRows, Aggregator, NO_GROUP, Numeric, PassNeed};
@@ -37,7 +38,16 @@ impl Clone for Box<dyn AnyStates> {
 /// Creates an empty collection of per-group states for an aggregator.
 pub(super) fn new_states<L: Aggregator>(aggregator: L) -> Box<dyn AnyStates> {
     let (totals, leaders, log) = (Totals::default(), aggregator.leaders(), L::WORDS_KEPT.map(|_| WordLog::default()));
-    Box::new(AggregatorStates { aggregator, groups: 0, states: Vec::new(), totals, leaders, log, heap_bytes: 0 })
+    Box::new(AggregatorStates {
+        aggregator,
+        groups: 0,
+        states: Vec::new(),
+        totals,
+        leaders,
+        log,
+        repeats: None,
+        heap_bytes: 0,
+    })
 }
 
 #[derive(Clone, Debug)]
@@ -51,6 +61,7 @@ struct AggregatorStates<L: Aggregator> {
     /// While `leaders` or `log` is set, it holds all rows, and `states` is empty.
     leaders: Option<Leaders>,
     log: Option<WordLog>,
+    repeats: Option<RepeatFilter>,
     heap_bytes: usize,
 }
 
@@ -70,7 +81,8 @@ impl<L: Aggregator> AggregatorStates<L> {
         result
     }
 
-    /// Adds each value of a block to its group. Values that `add_quickly` refuses take the general path.
+    /// Adds each value of a block to its group, which must have a state. Values that `add_quickly` refuses take the
+    /// general path.
     #[inline(always)]
     fn push_each<T: Copy>(
         &mut self,
@@ -78,7 +90,6 @@ impl<L: Aggregator> AggregatorStates<L> {
         (groups, values): (&[u32], &[T]),
         add_quickly: impl Fn(&L, &mut L::State, T) -> bool,
     ) {
-        self.make_states();
         let ahead = self.groups_ahead(groups);
         let (aggregator, states, mut refused) = (&self.aggregator, &mut self.states[..], Vec::new());
         let mut excluded = L::State::default();
@@ -231,13 +242,20 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
         let mut groups = groups_of_values(rows, groups, is_whole);
         if let Some(mut words) = self.aggregator.words(column) {
             if groups.contains(&NO_GROUP) {
-                remove_excluded(groups.to_mut(), &mut words);
+                retain_words(groups.to_mut(), &mut words, |group, _| group != NO_GROUP);
+            }
+            if L::IGNORES_REPEATS && RepeatFilter::suits(words.len(), self.groups) {
+                self.repeats.get_or_insert_with(RepeatFilter::new).apply(&mut groups, &mut words);
             }
             return self.push_words(&groups, &words);
         }
         let groups = &groups[..];
         if self.push_totals(rows, groups).or_else(|| self.leaders.as_mut()?.push(rows, groups, self.groups)).is_some() {
             return;
+        }
+        self.make_states();
+        if let Some(remaining) = self.aggregator.add_block(&mut self.states, rows, groups) {
+            return self.push_rows(rows, groups, &remaining);
         }
         match column {
             Column::Float(all) => {
@@ -308,13 +326,17 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
         if !self.totals.is_empty() {
             self.move_totals();
         }
+        if L::IGNORES_REPEATS {
+            self.repeats = None;
+        }
         self.change(group, |_, state| L::clear(state));
     }
 
     fn memory_bytes(&self) -> usize {
         let leaders = self.leaders.as_ref().map_or(0, Leaders::memory_bytes);
         let log = self.log.as_ref().map_or(0, WordLog::memory_bytes);
-        size_of_val(&*self.states) + leaders + log + self.totals.memory_bytes() + self.heap_bytes
+        let repeats = self.repeats.as_ref().map_or(0, RepeatFilter::memory_bytes);
+        size_of_val(&*self.states) + leaders + log + repeats + self.totals.memory_bytes() + self.heap_bytes
     }
 }
 
@@ -354,16 +376,4 @@ fn without_invalid(groups: &[u32], states: &[RowState]) -> Vec<u32> {
 fn zero_excluded(values: &[f64], groups: &[u32]) -> Vec<f64> {
     let value = |(x, group): (&f64, &u32)| f64::from_bits(x.to_bits() & u64::from(*group != NO_GROUP).wrapping_neg());
     values.iter().zip(groups).map(value).collect()
-}
-
-/// Removes the rows that have no group, without a branch for each row.
-fn remove_excluded(groups: &mut Vec<u32>, words: &mut Vec<u64>) {
-    let mut len = 0;
-    for row in 0..groups.len().min(words.len()) {
-        let group = groups[row];
-        (groups[len], words[len]) = (group, words[row]);
-        len += usize::from(group != NO_GROUP);
-    }
-    groups.truncate(len);
-    words.truncate(len);
 }

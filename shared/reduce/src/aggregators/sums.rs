@@ -8,7 +8,6 @@ use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
 use crate::decimals::DecimalSums;
 use crate::encoding::{absorb_count, put, put_count, take, take_count};
-use quipu_kernel::decimal::nearest_float;
 use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::job::{Reduction, Scalar};
 
@@ -244,11 +243,6 @@ impl Aggregator for SpreadAggregator {
         squares.set(sum_of_squares);
         *count += 1;
         true
-    }
-
-    #[inline(always)]
-    fn add_units(&self, state: &mut Self::State, units: i64, scale: u8) -> bool {
-        self.add_quickly(state, Numeric::Float(nearest_float(units.into(), scale)))
     }
 
     #[inline(always)]

@@ -6,7 +6,7 @@
 //! exact, so a state is the same with or without them.
 
 use super::NO_GROUP;
-use super::float_products::{ExponentWindow, PRODUCTS_WIDTH, SQUARES_WIDTH, TERM_MAX, add_rows};
+use super::float_products::{ExponentWindow, PRODUCTS_WIDTH, SQUARES_WIDTH, TERM_MAX, add_products, add_squares};
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_at};
 use multiversion::multiversion;
 use quipu_kernel::columns::bounds;
@@ -94,7 +94,8 @@ pub(super) struct BlockTerms<'a> {
     /// An upper bound on how much the block changes any total.
     bound: i64,
     ints: [&'a [i64]; 2],
-    floats: [&'a [f64]; 2],
+    floats: &'a [f64],
+    columns: [&'a Column; 2],
     decimals: &'a Decimals,
 }
 
@@ -111,14 +112,14 @@ impl Totals {
     pub(super) fn terms<'a>(
         &self,
         needs: Needs,
-        [first, second]: [&'a Column; 2],
+        columns @ [first, second]: [&'a Column; 2],
         rows: usize,
     ) -> Option<BlockTerms<'a>> {
         let greatest = |ints: &[i64]| {
             let (low, high) = bounds(ints);
             Some(low.checked_abs()?.max(high).max(1))
         };
-        let (mut ints, mut floats): ([&[i64]; 2], [&[f64]; 2]) = Default::default();
+        let (mut ints, mut floats): ([&[i64]; 2], &[f64]) = Default::default();
         let mut decimals = &NO_DECIMALS;
         // Once the `TwoScales` layout is in use, keep it even for a block with a single scale, because changing the
         // layout has to visit every group.
@@ -139,20 +140,20 @@ impl Totals {
                 (TotalsLayout::TwoScales { scale }, greatest)
             }
             (Needs::Sum, Column::Float(all), _) => {
-                floats[0] = all;
+                floats = all;
                 (TotalsLayout::Floats { exponent: self.exponent_for(all)? }, 1 << FLOAT_TERM_BITS)
             }
-            (Needs::Squares | Needs::Products, Column::Float(y), Column::Float(x))
+            (Needs::Squares | Needs::Products, Column::Float(all), _) | (Needs::Products, _, Column::Float(all))
                 if self.memory_bytes() < FLOAT_PRODUCTS_BYTES_MAX =>
             {
-                floats = [y, x];
+                floats = all;
                 // The windows are kept, because changing the layout has to visit every group.
                 let current = match self.layout {
                     TotalsLayout::FloatSquares(window) => [Some(window), None],
                     TotalsLayout::FloatProducts(windows) => windows.map(Some),
                     _ => [None; 2],
                 };
-                let window = |column: usize| ExponentWindow::covering(floats[column], current[column]);
+                let window = |column: usize| ExponentWindow::covering(columns[column], current[column]);
                 match needs {
                     Needs::Squares => (TotalsLayout::FloatSquares(window(0)?), TERM_MAX),
                     _ => (TotalsLayout::FloatProducts([window(0)?, window(1)?]), TERM_MAX),
@@ -167,7 +168,7 @@ impl Totals {
             }
             _ => return None,
         };
-        Some(BlockTerms { layout, bound: term_max.checked_mul(rows as i64)?, ints, floats, decimals })
+        Some(BlockTerms { layout, bound: term_max.checked_mul(rows as i64)?, ints, floats, columns, decimals })
     }
 
     /// Returns the binary exponent of the fixed-point unit in which `floats` are summed. The current exponent is kept
@@ -194,7 +195,7 @@ impl Totals {
     /// Adds each row to the totals of its group, and ignores rows whose group index is `count` or more. Returns the
     /// rows that were not added because their floats do not fit the fixed-point format.
     pub(super) fn add(&mut self, terms: BlockTerms<'_>, groups: &[u32], count: usize) -> Vec<usize> {
-        let BlockTerms { layout, bound, ints: [y, x], floats, decimals } = terms;
+        let BlockTerms { layout, bound, ints: [y, x], floats, columns, decimals } = terms;
         (self.layout, self.bound) = (layout, self.bound + bound);
         self.cells.resize(count * layout.width(), 0);
         match layout {
@@ -214,16 +215,11 @@ impl Totals {
                 };
                 scatter(&mut self.cells, groups, y.iter().zip(x).map(terms));
             }
-            TotalsLayout::FloatSquares(own) => {
-                return add_rows::<SQUARES_WIDTH>(&mut self.cells, groups, [own; 2], floats);
-            }
-            TotalsLayout::FloatProducts(own) => {
-                return add_rows::<PRODUCTS_WIDTH>(&mut self.cells, groups, own, floats);
-            }
+            TotalsLayout::FloatSquares(window) => return add_squares(&mut self.cells, groups, window, floats),
+            TotalsLayout::FloatProducts(windows) => return add_products(&mut self.cells, groups, windows, columns),
             TotalsLayout::Floats { exponent } => {
                 let (split, mut parts, mut refused) = (FloatSplit::new(exponent), [[0; 2]; SPLIT_ROWS], Vec::new());
-                for (chunk, (floats, groups)) in floats[0].chunks(SPLIT_ROWS).zip(groups.chunks(SPLIT_ROWS)).enumerate()
-                {
+                for (chunk, (floats, groups)) in floats.chunks(SPLIT_ROWS).zip(groups.chunks(SPLIT_ROWS)).enumerate() {
                     let mut groups = Cow::Borrowed(groups);
                     if !split_all(&split, floats, &mut parts) {
                         for (row, (group, x)) in groups.to_mut().iter_mut().zip(floats).enumerate() {
