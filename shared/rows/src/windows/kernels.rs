@@ -2,7 +2,9 @@
 
 use arrow_array::builder::StringBuilder;
 use arrow_array::{Array, StringArray};
+use quipu_calc::prefetch::prefetch_line;
 use quipu_calc::windows::{WindowCall, WindowFunction};
+use std::hint::{cold_path, select_unpredictable};
 use std::sync::Arc;
 
 /// The type in which a kernel computes. Booleans, dates and the units of decimals are ints.
@@ -30,6 +32,9 @@ impl WindowValue for Option<Arc<str>> {
         None
     }
 }
+
+/// The size up to which the states of moving windows stay in the CPU cache without prefetching.
+const CACHED_BYTES_MAX: usize = 512 << 10;
 
 /// The count of a sum that has overflowed.
 pub(super) const OVERFLOWED: u64 = u64::MAX;
@@ -91,7 +96,7 @@ impl<T: WindowValue> RunningKernel<T> {
     /// Replaces each of `values` by the aggregate of the window that ends with it. `groups` holds each row's group, and
     /// `count` is the total number of groups.
     pub(super) fn run(&mut self, call: &WindowCall, values: &mut [Folded<T>], groups: &[u32], count: usize) {
-        use WindowFunction::{Lag, Lead, Mean, Sum};
+        use WindowFunction::{Lag, Lead, Max, Mean, Min, Sum};
         let (Self { prefixes, windows, capacity }, WindowCall { function, rows, .. }) = (&mut *self, call);
         let (function, rows) = (*function, *rows);
         prefixes.resize_with(count, Folded::default);
@@ -112,20 +117,38 @@ impl<T: WindowValue> RunningKernel<T> {
             (_, usize::MAX) => all.for_each(|(value, group)| accumulate(function, &mut prefixes[group], value)),
             _ => {
                 windows.resize_with(count, GroupWindow::default);
-                // Passing a constant lets the compiler specialise the loop for sums.
-                if matches!(function, Sum | Mean) {
-                    self.slide(Sum, rows, values, groups);
-                } else {
-                    self.slide(function, rows, values, groups);
+                // Passing a constant lets the compiler specialise the loop.
+                match function {
+                    Sum | Mean => self.slide(Sum, rows, values, groups),
+                    Min => self.slide(Min, rows, values, groups),
+                    Max => self.slide(Max, rows, values, groups),
+                    _ => unreachable!("no other function has a moving window"),
                 }
             }
         }
     }
 
+    /// Prefetches the state of one of the next `groups`, and the ring entries of a nearer one, whose state has arrived.
+    #[inline(always)]
+    fn prefetch(&self, groups: &[u32]) {
+        const ROWS_AHEAD: usize = 16;
+        let Some(far) = groups.get(ROWS_AHEAD) else { return };
+        prefetch_line(self.prefixes.as_ptr().wrapping_add(*far as usize).addr());
+        prefetch_line(self.windows.as_ptr().wrapping_add(*far as usize).addr());
+        let GroupWindow { ring, position } = &self.windows[groups[ROWS_AHEAD / 2] as usize];
+        let entry = ring.as_ptr().wrapping_add(*position);
+        prefetch_line(entry.addr());
+        prefetch_line(entry.wrapping_add(2).addr() - 1);
+    }
+
     /// Like [`Self::run`], for an aggregate of the last `rows` values.
     #[inline(always)]
     fn slide(&mut self, function: WindowFunction, rows: usize, mut values: &mut [Folded<T>], groups: &[u32]) {
+        let prefetches = self.memory_bytes(0) > CACHED_BYTES_MAX;
         for run in groups.chunk_by(u32::eq) {
+            if prefetches {
+                self.prefetch(&groups[groups.len() - values.len()..]);
+            }
             let (prefix, window) = (&mut self.prefixes[run[0] as usize], &mut self.windows[run[0] as usize]);
             // Aggregates are carried in local variables, which stay in registers.
             let mut head = std::mem::take(prefix);
@@ -208,9 +231,13 @@ fn combine<T: WindowValue>(function: WindowFunction, earlier: &Folded<T>, later:
         _ if later.1 == 0 => earlier.clone(),
         _ if earlier.1 == 0 => later.clone(),
         WindowFunction::FillForward => later.clone(),
+        WindowFunction::Min | WindowFunction::Max if is_nan(new) && !is_nan(old) => {
+            cold_path();
+            (new.clone(), count)
+        }
         WindowFunction::Min | WindowFunction::Max => {
             let is_beyond = if function == WindowFunction::Min { new < old } else { new > old };
-            (if is_beyond || (is_nan(new) && !is_nan(old)) { new.clone() } else { old.clone() }, count)
+            (select_unpredictable(is_beyond, new, old).clone(), count)
         }
         _ => old.plus(new).map_or((T::default(), OVERFLOWED), |sum| (sum, count)),
     }
@@ -229,16 +256,27 @@ impl PreviousTexts {
         size_of_val(&*self.texts) + self.capacity
     }
 
-    /// Returns the previous string in each row's group. `count` is the total number of groups.
-    pub(super) fn shift(&mut self, texts: &StringArray, groups: &[u32], count: usize) -> StringArray {
+    /// Returns the previous string in each row's group; or, with `fills`, the group's last string up to and including
+    /// the row that is not null. `count` is the total number of groups.
+    pub(super) fn run(&mut self, fills: bool, texts: &StringArray, groups: &[u32], count: usize) -> StringArray {
         /// A buffer is reused only if it has at most this many spare bytes.
         const SPARE_BYTES_MAX: usize = 16;
         self.texts.resize(count, None);
         let offsets = texts.value_offsets();
-        let mut shifted = StringBuilder::with_capacity(groups.len(), (offsets[groups.len()] - offsets[0]) as usize);
-        for (text, group) in texts.iter().zip(groups) {
-            let last = &mut self.texts[*group as usize];
-            shifted.append_option(last.as_deref());
+        let mut results = StringBuilder::with_capacity(groups.len(), (offsets[groups.len()] - offsets[0]) as usize);
+        let mut rows = texts.iter();
+        for run in groups.chunk_by(u32::eq) {
+            let last = &mut self.texts[run[0] as usize];
+            // Only the string that outlasts a run of one group is copied into the state.
+            let mut newest = None;
+            for text in rows.by_ref().take(run.len()) {
+                let previous = newest.unwrap_or(last.as_deref());
+                results.append_option(if fills { text.or(previous) } else { previous });
+                if !fills || text.is_some() {
+                    newest = Some(text);
+                }
+            }
+            let Some(text) = newest else { continue };
             match (last, text) {
                 (Some(last), Some(text)) if (text.len()..=text.len() + SPARE_BYTES_MAX).contains(&last.capacity()) => {
                     text.clone_into(last);
@@ -250,10 +288,10 @@ impl PreviousTexts {
                 }
             }
         }
-        let mut shifted = shifted.finish();
+        let mut results = results.finish();
         // The array may be held in memory, where only its strings are charged.
-        shifted.shrink_to_fit();
-        shifted
+        results.shrink_to_fit();
+        results
     }
 }
 

@@ -46,7 +46,7 @@ impl<'a> CallState<'a> {
         (groups, count): (&[u32], usize),
         ty: &DataType,
     ) -> Result<Result<ArrayRef, usize>, ArrowError> {
-        use WindowFunction::{DenseRank, Lag, Mean, Rank, RowNumber, Sum, Unique};
+        use WindowFunction::{DenseRank, FillForward, Lag, Mean, Rank, RowNumber, Sum, Unique};
         let (is_total, has_values) = (self.call.rows == usize::MAX, arguments.null_count() == 0);
         Ok(Ok(match (self.call.function, arguments.data_type()) {
             (function @ (RowNumber | Unique | Rank | DenseRank), _) => {
@@ -75,7 +75,10 @@ impl<'a> CallState<'a> {
                 array_of::<Float64Type, _>(&values, ty, |(value, _)| *value)
             }
             (Lag, DataType::Utf8) if self.call.rows == 1 => {
-                Arc::new(self.previous.shift(arguments.as_string(), groups, count))
+                Arc::new(self.previous.run(false, arguments.as_string(), groups, count))
+            }
+            (FillForward, DataType::Utf8) if is_total => {
+                Arc::new(self.previous.run(true, arguments.as_string(), groups, count))
             }
             (_, DataType::Utf8) => {
                 let texts = arguments.as_string::<i32>();

@@ -57,6 +57,18 @@ fn moving_windows_match_their_definition() {
 }
 
 #[test]
+fn moving_max_of_many_groups_keeps_nan_within_its_window() {
+    const GROUPS: usize = 8_000;
+    let call = WindowCall { rows: 2, ..WindowCall::new("", WindowFunction::Max) };
+    let (mut state, groups) = (CallState::new(&call), Vec::from_iter(0..GROUPS as u32));
+    let array = |value| Arc::new(arrow_array::Float64Array::from(vec![value; GROUPS])) as ArrayRef;
+    for (value, expected) in [(1.0, 1.0), (f64::NAN, f64::NAN), (-0.0, f64::NAN), (0.0, -0.0), (2.0, 2.0)] {
+        let values = state.compute(&array(value), (&groups, GROUPS), &DataType::Float64).unwrap().unwrap();
+        assert!(values == array(expected), "after {value}");
+    }
+}
+
+#[test]
 fn fill_forward_repeats_the_last_value_of_its_group() {
     let expected = (0..ROWS).map(|last| rows_before(last).find_map(value));
     assert_eq!(computed(WindowFunction::FillForward, usize::MAX), Vec::from_iter(expected));
@@ -79,16 +91,20 @@ fn lag_and_lead_match_their_definition() {
 }
 
 #[test]
-fn lag_of_strings_matches_its_definition() {
+fn lag_and_fill_forward_of_strings_match_their_definition() {
+    use WindowFunction::{FillForward, Lag};
     let text = |row| value(row).map(|value| "é".repeat(value.unsigned_abs() as usize % 20));
     let all: ArrayRef = Arc::new(arrow_array::StringArray::from_iter((0..ROWS).map(text)));
-    for rows in [1, 2] {
-        let call = WindowCall { rows, ..WindowCall::new("", WindowFunction::Lag) };
+    for (function, rows) in [(Lag, 1), (Lag, 2), (FillForward, usize::MAX)] {
+        let call = WindowCall { rows, ..WindowCall::new("", function) };
         let mut state = CallState::new(&call);
         for first in (0..ROWS).step_by(25) {
             let groups = Vec::from_iter((first..first + 25).map(group));
             let values = state.compute(&all.slice(first, 25), (&groups, 5), &DataType::Utf8).unwrap().unwrap();
-            let expected = (first..first + 25).map(|last| text(rows_before(last).nth(rows)?));
+            let expected = (first..first + 25).map(|last| match function {
+                Lag => text(rows_before(last).nth(rows)?),
+                _ => rows_before(last).find_map(text),
+            });
             assert_eq!(*values.as_string::<i32>(), expected.collect());
         }
     }
