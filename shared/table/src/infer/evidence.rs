@@ -96,6 +96,7 @@ impl NumberTally {
         self.ints + self.long_ints + self.floats
     }
 
+    #[inline(always)]
     fn count(&mut self, kind: NumberKind, cell: &mut SampledCell<'_>) {
         match kind {
             NumberKind::Int => self.ints += 1,
@@ -265,6 +266,7 @@ impl Numerals {
         });
     }
 
+    #[inline]
     fn merge(&mut self, other: Self) {
         self.count += other.count;
         self.widths = self.widths.into_iter().chain(other.widths).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
@@ -309,6 +311,49 @@ impl Evidence {
     }
 
     pub(super) fn csv(&mut self, text: &[u8], is_quoted: bool, row: u64, rules: &InferRules) {
+        if self.add_plain_number(text, is_quoted || !rules.is_sheet, row, rules) {
+            self.quoted += u64::from(is_quoted);
+        } else {
+            self.any_csv(text, is_quoted, row, rules);
+        }
+    }
+
+    /// A fast path for [`Self::add`], which reads a short number such as `-12` or `0.5` in one pass. `is_spelled` applies
+    /// to floats. Returns whether the cell was added.
+    #[inline(always)]
+    fn add_plain_number(&mut self, text: &[u8], is_spelled: bool, row: u64, rules: &InferRules) -> bool {
+        use NumberKind::{Float, Int, Text};
+        let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+        let (whole, rest) = unsigned.split_at(unsigned.iter().take_while(|byte| byte.is_ascii_digit()).count());
+        if whole.len() > f64::DIGITS as usize || matches!(whole, [] | [b'0', _, ..]) || text == b"-0" {
+            return false;
+        }
+        let cell = &mut SampledCell { row, text, example: None };
+        match rest {
+            [] => self.count(CellKind::Int, [Int; 3], cell),
+            [b'.', places @ ..]
+                if !places.is_empty()
+                    && places.iter().all(u8::is_ascii_digit)
+                    && self.given_numbers(rules).is_none() =>
+            {
+                self.has_typed_floats |= !is_spelled;
+                let may_be_thousands = is_spelled && places.len() == 3 && whole.len() <= 3 && whole != b"0";
+                self.count(CellKind::Float, [Float, Float, if may_be_thousands { Int } else { Text }], cell);
+            }
+            _ => return false,
+        }
+        let width = text.len() - rest.len();
+        self.filled += 1;
+        self.numerals.merge(Numerals {
+            count: 1,
+            widths: Some((width, width)),
+            is_irregular: unsigned.len() < text.len(),
+            has_trailing_zero: rest.ends_with(b"0"),
+        });
+        true
+    }
+
+    fn any_csv(&mut self, text: &[u8], is_quoted: bool, row: u64, rules: &InferRules) {
         let kind = classify(text);
         self.quoted += u64::from(is_quoted && matches!(kind, CellKind::Int | CellKind::Float));
         // A spreadsheet stores numeric cells as numbers, so their decimal points say nothing about the table's number
@@ -336,6 +381,7 @@ impl Evidence {
                 self.convertible += u64::from(matches!(classify(text), CellKind::Int | CellKind::Float));
                 self.add(CellKind::Text, false, &mut SampledCell { row, text, example: None }, rules);
             }
+            token if self.add_plain_number(token, false, row, rules) => {}
             token => self.add(classify(token), false, &mut cell(token), rules),
         }
     }
@@ -365,6 +411,12 @@ impl Evidence {
             ),
         };
         self.has_typed_floats |= !is_spelled && kind == CellKind::Float;
+        self.count(kind, [plain, point, other], cell);
+    }
+
+    /// Counts a cell in the tally of each number format.
+    #[inline(always)]
+    fn count(&mut self, kind: CellKind, [plain, point, other]: [NumberKind; 3], cell: &mut SampledCell<'_>) {
         self.in_either += u64::from(point != NumberKind::Text || other != NumberKind::Text);
         self.plain.count(plain, cell);
         self.point.count(point, cell);
@@ -519,6 +571,24 @@ fn is_amount(text: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn plain_numbers_give_the_evidence_of_the_general_path() {
+        let wholes = ["", "0", "00", "07", "7", "120", "1234", "999999999999999", "9007199254740993"];
+        let long = format!(".{}", "1".repeat(400));
+        let ends = ["", ".", ".0", ".25", ".000", ".125", ".1250", &long, ".1.2", ".5e3", ",5", " "];
+        for (is_sheet, numbers) in [(false, None), (true, None), (false, Some(NumberFormat::COMMA))] {
+            let rules = InferRules { is_sheet, numbers, ..InferRules::default() };
+            for (sign, is_quoted) in [("", false), ("", true), ("-", false), ("+", false)] {
+                for text in wholes.iter().flat_map(|whole| ends.map(|end| format!("{sign}{whole}{end}"))) {
+                    let (mut quick, mut general) = (Evidence::default(), Evidence::default());
+                    quick.csv(text.as_bytes(), is_quoted, 1, &rules);
+                    general.any_csv(text.as_bytes(), is_quoted, 1, &rules);
+                    assert_eq!(quick, general, "{text}");
+                }
+            }
+        }
+    }
 
     proptest::proptest! {
         #[test]
