@@ -8,7 +8,7 @@ use crate::{Session, runner};
 use quipu_calc::estimates::may_estimate;
 use quipu_calc::table::columnar::Codec;
 use quipu_dataset::{
-    DatasetError, OutputFile, OutputTarget, PendingCommit, PrecisionCheck, RunOrigin, WriteOptions, is_dir,
+    DatasetError, OutputFile, OutputTarget, PendingCommit, RunOrigin, SchemaCheck, WriteOptions, is_dir,
 };
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
@@ -117,7 +117,7 @@ pub(crate) struct StagedOutput(OutputTarget);
 /// A handle to the thread that stages an output's files.
 pub(crate) struct Staging {
     thread: JoinHandle<Result<PendingCommit, DatasetError>>,
-    precision: Option<PrecisionCheck>,
+    schema_check: Option<SchemaCheck>,
 }
 
 async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Failure> {
@@ -212,7 +212,7 @@ impl StagedOutput {
         let out = Destination::File(OutputFile::from_pipe(pipe, location.into()));
         if !self.takes_results() {
             let thread = spawn_blocking(move || self.0.stage_object(&mut results));
-            return Ok(Some((out, Staging { thread, precision: None })));
+            return Ok(Some((out, Staging { thread, schema_check: None })));
         }
         // A job on an embedded cluster dies with this process. So this process holds a file lock for the run, from
         // which other writers can tell whether the run has died.
@@ -251,8 +251,8 @@ impl StagedOutput {
         *spec = job;
         writer.set_sink(spec);
         apply_strict(session, spec);
-        let precision = writer.take_precision_check();
-        Ok(Some((out, Staging { thread: spawn_blocking(move || writer.stage(&mut results)), precision })))
+        let schema_check = writer.take_schema_check();
+        Ok(Some((out, Staging { thread: spawn_blocking(move || writer.stage(&mut results)), schema_check })))
     }
 }
 
@@ -262,7 +262,7 @@ impl Staging {
     pub(crate) async fn end<T>(self, ran: Result<T, Failure>) -> Result<(T, PendingOutput), Failure> {
         let staged = ended(self.thread).await;
         match ran {
-            Ok(ran) => Ok((ran, PendingOutput::Staged(staged?, self.precision.map(Box::new)))),
+            Ok(ran) => Ok((ran, PendingOutput::Staged(staged?, self.schema_check.map(Box::new)))),
             // A broken pipe means that the staging thread has failed, so prefer that thread's error.
             Err(failure) if failure.exit == Exit::BrokenPipe => Err(staged.err().unwrap_or(failure)),
             Err(failure) => Err(failure),
@@ -275,7 +275,7 @@ pub(crate) enum PendingOutput {
     /// The output went to a stream or to memory.
     Delivered,
     File(Box<Destination>),
-    Staged(PendingCommit, Option<Box<PrecisionCheck>>),
+    Staged(PendingCommit, Option<Box<SchemaCheck>>),
 }
 
 impl PendingOutput {
@@ -294,9 +294,10 @@ impl PendingOutput {
         match self {
             Self::Delivered => Ok(()),
             Self::File(out) => out.commit(),
-            Self::Staged(staged, precision) => {
+            Self::Staged(staged, schema_check) => {
                 session.signals.await_outcome();
-                let commit = move || Ok([staged.commit_with_advisory()?, precision.and_then(|check| check.warning())]);
+                let commit =
+                    move || Ok([staged.commit_with_advisory()?, schema_check.and_then(|check| check.warning())]);
                 for warning in ended(spawn_blocking(commit)).await?.into_iter().flatten() {
                     session.ui.advise(&warning);
                 }

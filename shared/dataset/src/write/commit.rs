@@ -45,7 +45,7 @@ impl DatasetWriter {
         }
         let (advisories, check) = self.review_columns(&manifest);
         warnings.advisories.extend(advisories);
-        warnings.precision = check;
+        warnings.schema_check = check;
         // Workers test conditional writes themselves. If this client were killed during that test, no job would exist
         // to remove the test's object.
         if self.options.direct && !self.is_on_worker {

@@ -181,12 +181,12 @@ impl PlannedRun {
 }
 
 /// A warning that applies only if a run writes rows, and keeps rows of another schema. Its commit decides both.
-pub struct PrecisionCheck {
+pub struct SchemaCheck {
     dir: DatasetDir,
     run: String,
 }
 
-impl PrecisionCheck {
+impl SchemaCheck {
     /// Returns the warning, if any. Call it after the commit. This method blocks.
     pub fn warning(&self) -> Option<String> {
         let mut manifest = self.dir.manifest().ok()?.manifest;
@@ -198,7 +198,7 @@ impl PrecisionCheck {
 
 impl DatasetWriter {
     /// Returns the advisories about the partition columns, and the check to make after the commit.
-    pub(super) fn review_columns(&self, manifest: &Manifest) -> (Vec<String>, Option<PrecisionCheck>) {
+    pub(super) fn review_columns(&self, manifest: &Manifest) -> (Vec<String>, Option<SchemaCheck>) {
         let extends = keeps_rows(self.mode) && manifest.runs.iter().any(DatasetRun::has_rows);
         let (keys, mut advisories) = (&self.splitter.partition_by, Vec::new());
         if self.is_on_worker || (!extends && keys.is_empty()) {
@@ -213,12 +213,12 @@ impl DatasetWriter {
         }
         // A run that is known to match need not read the manifest again.
         let may_drift = extends && planned.is_none_or(|planned| planned.drift(manifest, &self.dir).is_some());
-        (advisories, may_drift.then(|| PrecisionCheck { dir: self.dir.clone(), run: self.run.id.clone() }))
+        (advisories, may_drift.then(|| SchemaCheck { dir: self.dir.clone(), run: self.run.id.clone() }))
     }
 
     /// Takes the check to make after the commit, if the run may have another schema than the dataset.
-    pub fn take_precision_check(&mut self) -> Option<PrecisionCheck> {
-        self.warnings.precision.take()
+    pub fn take_schema_check(&mut self) -> Option<SchemaCheck> {
+        self.warnings.schema_check.take()
     }
 }
 

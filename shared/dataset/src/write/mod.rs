@@ -18,7 +18,7 @@ mod text_file;
 mod text_types;
 
 pub use direct::{WorkerRun, copied_group_rows};
-pub use drift::{PrecisionCheck, sink_advisories};
+pub use drift::{SchemaCheck, sink_advisories};
 pub use enums::EnumColumns;
 pub use late::RunWatch;
 pub use overlap::output_file_warning;
@@ -258,7 +258,7 @@ impl OutputTarget {
 struct RunWarnings {
     suspect: Vec<String>,
     advisories: Vec<String>,
-    precision: Option<PrecisionCheck>,
+    schema_check: Option<SchemaCheck>,
     /// Set after the commit, if a file of another run could not be published or removed.
     unfinished: OnceLock<String>,
 }
