@@ -96,9 +96,7 @@ def several_files(trial: Trial, job: Job) -> None:
 def long_text(trial: Trial, job: Job) -> None:
     """A text table whose blocks go to several slots gives the rows that it gives as Parquet."""
     is_scanned = job.command == "map" and job.input in ("csv", "ndjson") and "--cluster" not in job
-    # Reading a spreadsheet of this many rows back takes many seconds.
-    is_slow = job.output == "xlsx" and has_rows(job)
-    if is_scanned and not is_slow and job.random("long text").random() < (0.25 if has_rows(job) else 0.65):
+    if is_scanned and job.random("long text").random() < (0.25 if has_rows(job) else 0.65):
         formats(trial, job.given("least rows", "13000").given("--slots", "3"))
 
 

@@ -224,7 +224,7 @@ fn run_columnar(task: &ShardRun<'_>, prepared: &JobProgram, schema: &TableSchema
     if output.rows_left == 0 || !task.depends_on_end.get() {
         return Ok(output);
     }
-    // A shard that has ended early is recomputed with only the rows that it covered, and must then have the same output.
+    // A shard that has ended early is recomputed with only the rows that it covered, and must have the same output.
     // So run a shorter range to its end.
     let end = task.range.start + (output.rows / 2).next_multiple_of(BLOCK_ROWS);
     drop(output);
