@@ -629,6 +629,9 @@ fn long_lists_match_the_tree_evaluator() {
         format!("int(i in ({threes})) + int(i in ({threes}, {sevens})) + int(3 == i)"),
         format!("if(j in ({sevens}), i / j, null)"),
         format!("price in ({threes})"),
+        format!("land in ('NL', '', '{}')", threes.replace(", ", "', '")),
+        format!("b || lower(land) + str(j) not in ('de{}')", threes.replace(", ", "', 'de")),
+        "upper(land) in ('DE', 'nl', '', 'DEU')".into(),
     ] {
         let case = Case::new(&text, &[], &[TierChoice::Interpreter]);
         for small in [false, true] {

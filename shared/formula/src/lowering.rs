@@ -97,6 +97,8 @@ pub enum Lowering {
 pub enum TextKernel {
     Concat,
     Compare(Comparison),
+    /// Whether the first argument equals one of the others, which are constants.
+    IsOneOf,
     StartsWith,
     EndsWith,
     Like,

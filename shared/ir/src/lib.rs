@@ -460,7 +460,7 @@ impl TypedFormula {
         use TextKernel as K;
         match operation {
             Operation::Binary(BinaryOperation::Call(ExpensiveFunction::Text(kernel)), list, _) => match kernel {
-                K::Compare(_) | K::StartsWith | K::EndsWith | K::Find | K::Len | K::CharLen => false,
+                K::Compare(_) | K::IsOneOf | K::StartsWith | K::EndsWith | K::Find | K::Len | K::CharLen => false,
                 K::Lowercase | K::Uppercase | K::Trim => false,
                 K::Like => !call_arguments(&self.instructions, list).pop().is_some_and(is_constant),
                 K::Concat | K::Left | K::Right | K::Substring | K::Part | K::Replace => true,
@@ -475,9 +475,10 @@ impl TypedFormula {
 pub fn call_arguments(instructions: &[Instruction], mut list: Register) -> Vec<Register> {
     let mut arguments = Vec::new();
     while let Operation::Binary(_, before, last) = instructions[list as usize].operation {
-        arguments.insert(0, last);
+        arguments.push(last);
         list = before;
     }
+    arguments.reverse();
     arguments
 }
 

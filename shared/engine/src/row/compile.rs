@@ -95,6 +95,7 @@ impl RowProgram {
     ) -> Option<RowCallee> {
         let body = match function {
             ExpensiveFunction::Text(TextKernel::Compare(comparison)) => return Some(RowCallee::Compare(comparison)),
+            ExpensiveFunction::Text(TextKernel::IsOneOf) => return Some(RowCallee::IsOneOf),
             ExpensiveFunction::Text(TextKernel::Concat) => return Some(RowCallee::Concat),
             ExpensiveFunction::Text(TextKernel::StartsWith) => return Some(RowCallee::StartsWith),
             ExpensiveFunction::Text(TextKernel::EndsWith) => return Some(RowCallee::EndsWith),

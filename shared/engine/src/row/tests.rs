@@ -22,7 +22,8 @@ const PATTERNS: [(char, &str); 5] = [
     (
         'B',
         "b#(s == \"nl\")#is_null(t)#(S < S)#(S != S)#(D >= D)#(D == I)#(B && B)#(B || B)#(!B)#is_null(D)#str::starts_with(S, S)#\
-         str::ends_with(S, S)#like(S, \"%l\")#like(S, S)#contains((\"nl\", \"\"), S)#(float(D) > 1.0)",
+         str::ends_with(S, S)#like(S, \"%l\")#like(S, S)#contains((\"nl\", \"\"), S)#(float(D) > 1.0)#\
+         contains((\"nl\", \"\", \"n_\", \"x\"), S)#(D <= float(D))",
     ),
     ('M', "if(b, d, 0)#if(b, 1, 2.5)#max(i, 0.5)#if(B, D, I)#(M + I)#coalesce(D, I)#if(B, M, null)#max(D, I)"),
 ];

@@ -26,6 +26,7 @@ pub(super) struct RowCall {
 #[derive(Debug)]
 pub(super) enum RowCallee {
     Compare(Comparison),
+    IsOneOf,
     Concat,
     StartsWith,
     EndsWith,
@@ -68,6 +69,7 @@ impl RowProgram {
         let start = registers.text.len();
         let bits = match &call.callee {
             RowCallee::Compare(comparison) => comparison.holds(Some(text(0).cmp(text(1)))).into(),
+            RowCallee::IsOneOf => (1..call.arguments.len()).any(|index| text(index) == text(0)).into(),
             RowCallee::StartsWith => text(0).starts_with(text(1)).into(),
             RowCallee::EndsWith => text(0).ends_with(text(1)).into(),
             RowCallee::Len => text(0).len() as u64,

@@ -1,7 +1,7 @@
 //! The column kernels of string functions. For each row, a kernel either computes the same value as the function's
 //! row-by-row implementation, or leaves the row to the tree-walking evaluator.
 
-use super::{CallArgument, CallRows, Target, TextLanes, watch};
+use super::{CallArgument, CallRows, Target, TextLanes, membership, watch};
 use crate::lanes::Lanes;
 use memchr::memmem::Finder;
 use quipu_ir::{Comparison, RegexCall, TextKernel};
@@ -42,6 +42,10 @@ fn to_bits(kernel: TextKernel, arguments: Arguments<'_>, rows: &mut CallRows<'_>
         TextKernel::Compare(Comparison::Equal) => rows.values(out, |row| Some((a.at(row) == b.at(row)).into())),
         TextKernel::Compare(comparison) => {
             rows.values(out, |row| Some(comparison.holds(Some(a.at(row).cmp(b.at(row)))).into()));
+        }
+        TextKernel::IsOneOf => {
+            let is_member = membership((1..arguments.0.len()).map(|index| arguments.text(index).at(0)).collect());
+            rows.values(out, |row| Some(is_member(a.at(row)).into()));
         }
         TextKernel::StartsWith => rows.values(out, |row| Some(a.at(row).starts_with(b.at(row)).into())),
         TextKernel::EndsWith => rows.values(out, |row| Some(a.at(row).ends_with(b.at(row)).into())),

@@ -11,12 +11,14 @@ pub(super) use entries::EntryResults;
 pub(super) use memo::Memo;
 
 use super::lanes::{DecimalLanes, Lanes};
+use foldhash::fast::RandomState;
 use quipu_formula::ValueRef;
 use quipu_ir::{BodyCall, Comparison, ExpensiveFunction, RegisterType, TextTest};
 use quipu_kernel::control::RunControl;
 use quipu_spec::block::{TextList, Texts};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The maximum total size in bytes of the strings that one formula may build for a block. Once the limit is reached,
@@ -331,7 +333,7 @@ pub(super) fn answer(test: &TextTest, texts: &Texts, len: usize, answers: &mut V
             answer_with(texts, len, answers, |text| are_equal(text, other) == wanted);
         }
         TextTest::IsOneOf(all) => {
-            answer_with(texts, len, answers, |text| all.iter().any(|other| are_equal(text, other)));
+            answer_with(texts, len, answers, membership(all.iter().map(String::as_str).collect()));
         }
         _ => answer_with(texts, len, answers, |text| test.holds(text)),
     }
@@ -344,6 +346,17 @@ fn answer_with(texts: &Texts, len: usize, answers: &mut Vec<u64>, holds: impl Fn
             answers.extend(codes[..len].iter().map(|code| entry_answers[*code as usize]));
         }
         _ => answers.extend(texts.iter().take(len).map(|text| u64::from(holds(text)))),
+    }
+}
+
+/// Returns a test of whether a string is in `list`.
+fn membership(list: Vec<&str>) -> impl Fn(&str) -> bool {
+    /// A longer list is hashed.
+    const SCANNED_MAX: usize = 8;
+    let set: Option<HashSet<&str, RandomState>> = (list.len() > SCANNED_MAX).then(|| list.iter().copied().collect());
+    move |text| match &set {
+        Some(set) => set.contains(text),
+        None => list.iter().any(|other| are_equal(text, other)),
     }
 }
 

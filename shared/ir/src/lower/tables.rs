@@ -1,11 +1,14 @@
 //! Lowers the functions that take inline tables. `quipu_formula::tables` evaluates them for single values.
 
 use super::{Lowered, Lowerer, Term, untyped};
-use crate::{BinaryOperation, Comparison, Register, RegisterType, UnaryOperation};
+use crate::{BinaryOperation, Comparison, ExpensiveFunction, Register, RegisterType, TextKernel, UnaryOperation};
 use evalexpr::{Node, Operator};
 use quipu_formula::FunctionInfo;
 use quipu_formula::lowering::Lowering;
 use quipu_formula::tree::unwrapped;
+
+/// The shortest list of strings that is searched by one call. Statistics can decide the comparisons of a shorter one.
+const LIST_TEXTS_MIN: usize = 4;
 
 impl Lowerer<'_> {
     pub(super) fn call_with_tables(&mut self, info: &FunctionInfo, nodes: &[Node]) -> Lowered<Term> {
@@ -44,6 +47,14 @@ impl Lowerer<'_> {
         let x = self.value(x)?;
         let elements: Vec<Term> =
             operands.into_iter().map(|element| self.beside(x, element)).collect::<Lowered<_>>()?;
+        let is_constant_text =
+            |term: &Term| self.is_text(term.register) && self.bits(term.register).is_some() && term.null.is_none();
+        if self.is_text(x.register) && elements.len() >= LIST_TEXTS_MIN && elements.iter().all(is_constant_text) {
+            let search = ExpensiveFunction::Text(TextKernel::IsOneOf);
+            return self.strictly(&[&[x], &elements[..]].concat(), |this, all| {
+                this.emit_call(search, all, RegisterType::Boolean)
+            });
+        }
         let mut register = self.constant(0, RegisterType::Boolean)?;
         for element in &elements {
             let is_equal = self.key_matches(Comparison::Equal, *element, x)?;
