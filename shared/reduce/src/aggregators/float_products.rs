@@ -2,7 +2,7 @@
 //!
 //! All groups share one window of exponents for each column, so a row is added without rescaling or overflow checks.
 //! A cell has a count and then these sums, of two words each: `y`, and both halves of `y * y`; with two columns also
-//! `x`, and both halves of `x * x` and of `x * y`. One of two columns may hold ints, which serve as their own mantissas.
+//! `x`, and both halves of `x * x` and of `x * y`. One of two columns may hold ints, which serve as mantissas.
 
 use super::dyadic::{ExactSum, ProductSum, SHIFT_MAX};
 use crate::prefetch::{ROWS_AHEAD, prefetch_whole};

@@ -61,7 +61,7 @@ const NEGATIVE: u8 = 4;
 
 /// Replaces up to [`LANES`] fixed-point numbers, each at least 1 and below 2, by their logarithms.
 ///
-/// A number is multiplied by each factor that does not take it above 2. It is held in two limbs of 63 bits, because SIMD
+/// A number is multiplied by each factor that leaves it at most 2. It is held in two limbs of 63 bits, because SIMD
 /// additions have no carry flag.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn ln_all(numbers: &mut [u128]) {

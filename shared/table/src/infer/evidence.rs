@@ -318,7 +318,7 @@ impl Evidence {
         }
     }
 
-    /// A fast path for [`Self::add`], which reads a short number such as `-12` or `0.5` in one pass. `is_spelled` applies
+    /// A fast path for [`Self::add`], which reads a number such as `-12` or `0.5` in one pass. `is_spelled` applies
     /// to floats. Returns whether the cell was added.
     #[inline(always)]
     fn add_plain_number(&mut self, text: &[u8], is_spelled: bool, row: u64, rules: &InferRules) -> bool {
