@@ -645,6 +645,7 @@ fn comparisons_across_types_match_the_tree_evaluator() {
     for text in [
         "price > x",
         "y != rate",
+        "if(price > x, price, -price)",
         "price == float(price) && price <= float(price) * 1.0000000000000002",
         "price * 100000000000 + 0.01 == float(price * 100000000000 + 0.01)",
         "if(b, 100.0 / 3 >= price, dec(1) == x)",

@@ -116,6 +116,7 @@ fn lowering_errors_state_their_reason() {
         ("len((x, y))", "len is not computed by the engine at character 1"),
         ("unknown", "it reads an unknown variable at character 1"),
         ("if(b, (u = x; 0), 0); u", "what u holds depends on the row at character 23"),
+        ("nullif(dec(i), x)", "its value is a decimal that depends on a comparison or conversion between types"),
         ("a = 1", "an assignment has no value"),
         ("a = 1;", "its value is empty"),
     ] {

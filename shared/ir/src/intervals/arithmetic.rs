@@ -1,5 +1,5 @@
-//! Interval arithmetic. A function that is monotonic in each operand has its extremes at the ends of their intervals, and
-//! if it does not overflow there, it overflows nowhere.
+//! Interval arithmetic. A function that is monotonic in each operand has its extremes at the ends of their intervals,
+//! and if it does not overflow there, it overflows nowhere.
 
 use super::{Interval, hull};
 use crate::{BinaryOperation as B, UnaryOperation as U, apply_binary, apply_unary};

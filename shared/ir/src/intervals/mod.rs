@@ -14,8 +14,8 @@ use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::Scalar;
 
 /// The least and the greatest value of a register, or `None` if they are unknown. Dates and timestamps are ints, and a
-/// float may also be NaN. In rows with a null, an input has an arbitrary value that does not affect the result, so those
-/// rows need not be covered.
+/// float may also be NaN. In rows with a null, an input has an arbitrary value that does not affect the result, so
+/// those rows need not be covered.
 type Interval = Option<[Scalar; 2]>;
 
 /// What is known about a column in some rows.

@@ -12,8 +12,11 @@ impl Lowerer<'_> {
     /// Lowers `if`.
     pub(super) fn choice(&mut self, [condition, yes, no]: [&Node; 3]) -> Lowered<Term> {
         let is_skipped = self.skips_conditions && !condition.iter().any(|node| assigns(node.operator()));
+        let crosses_types = self.effects.crosses_types;
         let condition =
             if is_skipped { Term { register: self.unfolded_false()?, null: None } } else { self.value(condition)? };
+        // A decimal column has a scale even if a condition is not lowered; see `places_of_branches`.
+        self.effects.crosses_types = crosses_types;
         self.all(&[condition.register], RegisterType::Boolean, "if")?;
         let otherwise = self.not(condition.register)?;
         let (yes, assigned) = self.branch_of(condition, condition.register, yes)?;

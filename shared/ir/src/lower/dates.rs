@@ -69,6 +69,7 @@ impl Lowerer<'_> {
                 self.date_field(*field, info.name, precision, *a)
             }
             (Call::Convert(zone), [a]) if info.lowering == Lowering::Timestamp && self.is_text(*a) => {
+                self.effects.crosses_types = true;
                 let zone = self.text_constant(zone.name())?;
                 self.text_function(info, &[*a, zone])
             }
@@ -235,8 +236,8 @@ impl Lowerer<'_> {
         Ok(Comparand::Text(text))
     }
 
-    /// Finishes an operand that is compared with `other`. If `other` is a date or timestamp, a constant string is parsed
-    /// as that type.
+    /// Finishes an operand that is compared with `other`. If `other` is a date or timestamp, a constant string is
+    /// parsed as that type.
     pub(super) fn beside(&mut self, other: Term, operand: Comparand) -> Lowered<Term> {
         let text = match operand {
             Comparand::Lowered(term) => return Ok(term),

@@ -102,6 +102,7 @@ impl Lowerer<'_> {
             // A comparison must not round its float operand, so only a constant with few digits is converted.
             (Decimal, Float) if self.bits(b).map(f64::from_bits).and_then(decimal::from_float).is_some() => {}
             (Decimal, Float) => {
+                self.effects.crosses_types = true;
                 return Some(self.binary(
                     BinaryOperation::CompareDecimalFloat(comparison),
                     a,

@@ -108,6 +108,10 @@ impl TypedFormula {
             // that the engine would not count, so this formula is not lowered.
             return untyped("it has strings, assignments and try");
         }
+        // The lowered form would give such a column a scale, and so another type than existing datasets have for it.
+        if lowerer.effects.crosses_types && lowerer.is_decimal(result.register) {
+            return untyped("its value is a decimal that depends on a comparison or conversion between types");
+        }
         // The engine charges no fuel for constants in loops. If the formula has other strings, those may use the whole
         // fuel limit, so its loops must need no fuel.
         let has_texts = lowerer.effects.has_texts || lowerer.builder.has_tests();
@@ -152,6 +156,9 @@ struct Effects {
     /// Whether a value is an int in some rows and a decimal in others. See [`TypedFormula::mixes_decimals`].
     mixes_decimals: bool,
     has_try: bool,
+    /// Whether it compares a decimal with any float, searches a table of strings for a date or timestamp, or parses a
+    /// timestamp in a time zone, outside the conditions of `if`.
+    crosses_types: bool,
 }
 
 /// A value and its null flag. The value is arbitrary in rows where it is null.

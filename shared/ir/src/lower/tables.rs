@@ -1,5 +1,6 @@
 //! Lowers the functions that take inline tables. `quipu_formula::tables` evaluates them for single values.
 
+use super::dates::Comparand;
 use super::{Lowered, Lowerer, Term, untyped};
 use crate::{BinaryOperation, Comparison, ExpensiveFunction, Register, RegisterType, TextKernel, UnaryOperation};
 use evalexpr::{Node, Operator};
@@ -34,6 +35,12 @@ impl Lowerer<'_> {
         }
     }
 
+    /// Finishes a key of a table in which `x` is searched.
+    fn key(&mut self, x: Term, key: Comparand) -> Lowered<Term> {
+        self.effects.crosses_types |= matches!(key, Comparand::Text(_)) && !self.is_text(x.register);
+        self.beside(x, key)
+    }
+
     /// Compares a key with `x`. The result is false where the key is null.
     fn key_matches(&mut self, comparison: Comparison, key: Term, x: Term) -> Lowered<Register> {
         let holds = self.strictly(&[key, x], |this, both| this.comparison(comparison, both[0], both[1]))?.register;
@@ -45,8 +52,7 @@ impl Lowerer<'_> {
     fn contains(&mut self, elements: &[Node], x: &Node) -> Lowered<Term> {
         let operands: Vec<_> = elements.iter().map(|element| self.comparand(element)).collect::<Lowered<_>>()?;
         let x = self.value(x)?;
-        let elements: Vec<Term> =
-            operands.into_iter().map(|element| self.beside(x, element)).collect::<Lowered<_>>()?;
+        let elements: Vec<Term> = operands.into_iter().map(|element| self.key(x, element)).collect::<Lowered<_>>()?;
         let is_constant_text =
             |term: &Term| self.is_text(term.register) && self.bits(term.register).is_some() && term.null.is_none();
         if self.is_text(x.register) && elements.len() >= LIST_TEXTS_MIN && elements.iter().all(is_constant_text) {
@@ -78,7 +84,7 @@ impl Lowerer<'_> {
         let mut entries = Vec::with_capacity(nodes.len());
         for node in nodes {
             let [key, value] = pair(name, node)?;
-            let key = self.compared_with(x, key)?;
+            let key = self.comparand(key).and_then(|key| self.key(x, key))?;
             entries.push((self.key_matches(comparison, key, x)?, self.optional(value)?));
         }
         Ok(entries)
