@@ -13,6 +13,17 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
+
+/// The delays between the listings of a reader that waits for a writer to publish its committed files.
+const PUBLICATION_DELAYS_MS: [u64; 6] = [50, 100, 200, 400, 800, 1_450];
+
+type FilesByPath = HashMap<String, StoredFile>;
+
+/// Returns whether the writer of a file may still be running.
+fn is_recent(file: &StoredFile) -> bool {
+    file.modified.elapsed().unwrap_or_default() < Duration::from_mins(1)
+}
 
 /// Filters file listings to the files that the datasets' manifests record as committed.
 pub(super) struct DatasetSnapshot<'s> {
@@ -164,13 +175,23 @@ impl<'s> DatasetSnapshot<'s> {
         let dir = DatasetDir::for_reader(root, self.storage);
         let list = |selection| {
             let by_path = |file: StoredFile| (file.path.clone(), file);
-            dir.list(selection).map(|files| files.into_iter().map(by_path).collect::<HashMap<_, _>>())
+            dir.list(selection).map(|files| files.into_iter().map(by_path).collect::<FilesByPath>())
         };
         let mut private = list(Selection::Private)?;
-        if !dir.is_confined() && missing.iter().any(|(path, _)| private.contains_key(&staged_path(path))) {
+        let is_staged =
+            |private: &FilesByPath| missing.iter().any(|(path, _)| private.contains_key(&staged_path(path)));
+        if !dir.is_confined() && is_staged(&private) {
             // Try to publish the staged files, ignoring errors. A user without write access reads the staged files in
             // place instead, as a node does.
             let _ = dir.reconcile(&[]);
+            private = list(Selection::Private)?;
+        }
+        // A job fails if a staged file moves while it is read, so let a running writer finish.
+        for delay_ms in PUBLICATION_DELAYS_MS {
+            if !is_staged(&private) || !private.values().any(is_recent) {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(delay_ms));
             private = list(Selection::Private)?;
         }
         // List the published files after the staged files. A file moves from staged to published to removed, so this
