@@ -10,7 +10,8 @@ use crate::{Session, runner, warnings};
 use quipu_dataset::words_of;
 use quipu_plan::{JobTables, OpenTable};
 use quipu_spec::job::{JobSpec, OnError};
-use std::path::PathBuf;
+use std::io::Write;
+use std::path::{Path, PathBuf};
 
 /// The reason that a master gives for refusing a strict commit.
 const STRICT_REASON: &str = "--strict makes warnings errors";
@@ -22,6 +23,12 @@ pub struct RejectOptions {
     pub rejects: Option<PathBuf>,
     /// Exit with 1 if a row failed, even with --on-error null or skip; the output is still complete.
     pub strict_exit: bool,
+}
+
+/// Resolves the links of a path whose last component need not exist.
+fn real_path(path: &Path) -> PathBuf {
+    let in_parent = || Some(Path::new(".").join(path.parent()?).canonicalize().ok()?.join(path.file_name()?));
+    path.canonicalize().ok().or_else(in_parent).unwrap_or_else(|| path.into())
 }
 
 impl RejectOptions {
@@ -52,6 +59,18 @@ impl RejectOptions {
         warnings::warn_of_output_file(&session.ui, self.rejects.as_deref());
         let out = self.rejects.as_deref().map(|path| Destination::open(Some(path))).transpose()?;
         session.signals.leftover(out.as_ref().and_then(Destination::temporary));
+        let is_in_output = match (&self.rejects, plan.output_path()) {
+            (Some(rejects), Some(output)) if out.as_ref().and_then(Destination::temporary).is_some() => {
+                let [rejects, output] = [rejects, output].map(real_path);
+                if rejects == output {
+                    return Err(
+                        Failure::usage("--rejects names the output file").hint("give the rejects a file of their own")
+                    );
+                }
+                rejects.starts_with(output)
+            }
+            _ => false,
+        };
         let is_direct = plan.is_direct();
         let load_lookups = || session.planner.opener.load_lookups(&spec, tables);
         // A worker's commit may remove the files of a lookup or of the table. Only lookups fit in memory.
@@ -86,6 +105,7 @@ impl RejectOptions {
         };
         runner::verdict(session, &job)?;
         let is_failure = self.strict_exit && job.rows_failed > 0;
+        let mut hidden_rejects = None;
         if let Some(mut out) = out {
             let (table, limits) = (table.local(&session.planner.config), session.formula_limits.clone());
             let lookups = lookups.map_or_else(load_lookups, Ok)?;
@@ -95,11 +115,14 @@ impl RejectOptions {
             let write = move || {
                 let first_failed = job.row_errors.first().map(|error| error.row);
                 table.write_rejects(&spec, &lookups, &limits, first_failed, job.rows_failed, &mut out)?;
-                out.commit()
+                out.flush().map_err(|error| out.failure(&error))?;
+                // A dataset's commit would refuse the file as another program's.
+                if is_in_output { Ok(Some(out)) } else { out.commit().map(|()| None) }
             };
-            blocking(&session.signals, write).await.map_err(late)?;
+            hidden_rejects = blocking(&session.signals, write).await.map_err(late)?;
         }
         output.commit(session).await?;
+        hidden_rejects.map_or(Ok(()), Destination::commit).map_err(Failure::after_commit)?;
         if is_failure { Err(Failure::silent(Exit::Evaluation)) } else { Ok(()) }
     }
 }

@@ -157,6 +157,11 @@ impl RowsPlan {
         Ok(Self { staged, replaces_rows, ..self })
     }
 
+    /// Returns the output's file or directory.
+    pub(crate) fn output_path(&self) -> Option<&Path> {
+        self.output.file()
+    }
+
     /// Returns whether workers write and commit the output.
     pub(crate) fn is_direct(&self) -> bool {
         self.staged.as_ref().is_some_and(StagedOutput::is_direct)
@@ -164,7 +169,10 @@ impl RowsPlan {
 
     /// Returns whether the commit of the output dataset may remove files of `table`.
     pub(crate) fn may_remove(&self, table: &OpenTable) -> Result<bool, Failure> {
-        self.output.file().filter(|_| self.replaces_rows).map_or(Ok(false), |output| has_files_of(table, output))
+        match self.output.file() {
+            Some(output) if self.replaces_rows => has_files_of(table, output),
+            _ => Ok(false),
+        }
     }
 
     /// Limits the output to its first `limit` rows.

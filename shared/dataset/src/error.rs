@@ -78,7 +78,7 @@ pub enum DatasetError {
     #[error("read the list of files that workers wrote: {0}")]
     FileList(String),
     /// The failed rows of a job could not be reproduced or written.
-    #[error("find the rows that failed: {0}")]
+    #[error("write the rejects: {0}")]
     Rejects(String),
     /// Every attempt to commit failed because a concurrent run changed the manifest first.
     #[error("other runs keep changing the dataset in {root}")]
