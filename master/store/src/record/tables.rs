@@ -93,7 +93,8 @@ pub(crate) const PAUSED_QUEUE_KEY: &[u8] = b"*";
 /// because it is not a namespace's name.
 pub(crate) const MOUNTS_KEY: &[u8] = b"*mounts";
 
-/// The key of [`Table::Pauses`] that holds the Unix time of the last [rollback](crate::rollback). Older masters skip it too.
+/// The key of [`Table::Pauses`] that holds the Unix time of the last [rollback](crate::rollback). Older masters
+/// skip it too.
 pub(crate) const ROLLBACK_KEY: &[u8] = b"*rollback";
 
 pub fn job_key(job: JobId) -> [u8; 8] {

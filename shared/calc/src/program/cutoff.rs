@@ -204,7 +204,7 @@ impl<'a> CutoffSearch<'a> {
         let (job, control) = (self.job, self.task.control);
         let start =
             |set| FormulaRun::new(set, SupplyRun::new(job, self.task.lookups, memory, control)?, memory, control);
-        let mut formulas = job.formulas.as_ref().filter(|_| self.evaluates).map(start).transpose()?;
+        let mut formulas = if self.evaluates { job.formulas.as_ref().map(start).transpose()? } else { None };
         let mut filter = job.filter.as_ref().map(|filter| FilterRun::new(filter, memory, control)).transpose()?;
         let (fill, mut block, mut values, mut work) = (BlockFill::new(job), Block::default(), Vec::new(), 0);
         while rows.next(&mut block)? {

@@ -42,8 +42,8 @@ impl ReadOptions {
         self.types.join(",")
     }
 
-    /// Returns the options that decide which rows and values a file yields. Manifests store a digest of this text, so it
-    /// must not change. Defaults are omitted, so that options can be added.
+    /// Returns the options that decide which rows and values a file yields. Manifests store a digest of this text, so
+    /// it must not change. Defaults are omitted, so that options can be added.
     pub(super) fn fingerprint(&self) -> String {
         let Dialect {
             no_header,

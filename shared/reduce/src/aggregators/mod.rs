@@ -370,7 +370,8 @@ impl Accumulators {
         for (column, kind, states) in &mut self.aggregators {
             let last = *column + usize::from(matches!(kind, AggregatorKind::Pair { .. }));
             let Some(arguments) = columns.get(*column..=last) else { continue };
-            let floats = [0, 1].map(|at| decimals_as_floats(arguments.get(at).filter(|_| kind.rounds_decimals())?));
+            let rounded = if kind.rounds_decimals() { arguments } else { &[] };
+            let floats = [0, 1].map(|at| decimals_as_floats(rounded.get(at)?));
             let [values, second] = [0, arguments.len() - 1].map(|at| floats[at].as_ref().unwrap_or(arguments[at]));
             states.push(&AggregateRows { block, values, second, offsets }, groups);
         }
