@@ -23,7 +23,7 @@ cp examples/modules/steps.wasm examples/workbook/{sales.toml,rates.csv} .
 quipu map 1 sales.csv -o sales.parquet --as one
 install -D sales.parquet sales/year=2024/month=03/part.parquet
 quipu map 1 log.ndjson --types at=timestamp -o log.parquet --as one
-if grep -q 'dataset clean' "$0"; then quipu map 1 sales.csv -o revenue/; fi
+if grep -q 'dataset clean revenue/' "$0"; then quipu map 1 sales.csv -o revenue/; fi
 
 # Starts a node and waits for its first line; sets $node.
 launch() {
