@@ -24,6 +24,20 @@ SELECTIONS: list[tuple[str, Callable[[int], bool]]] = [
 ]
 # The number of files, and whether they are uploaded to the cluster.
 LAYOUTS = [(1, False), (5, False), (2, True)]
+# Conditions that read computed columns. `LOW` and `HIGH` stand for ids.
+COMPUTED_CONDITIONS = [
+    "--set=twice=2*id --let=more=twice+1 --where=more>2*HIGH",
+    "--set=id=-id --where=id<-HIGH",
+    "--let=near=id>LOW&&k<HIGH --where=near",
+    "--let=odd=id%2 --where=(k<LOW&&odd==1)||(odd==0&&k%3==0&&id>HIGH)",
+    "--set=filled=coalesce(k,0) --where=filled<LOW",
+    "--null-as=k=0 --set=next=k+1 --where=next<LOW",
+    "--set=x=7%(id-LOW) --where=id>HIGH&&x>0 --on-error=null",
+    "--lookup=l=l.csv:k --where=id>HIGH&&is_null(l.v)",
+    "--lookup=l=l.csv:k --where=id>HIGH||l.v>0",
+    "--set=before=lag(id) --where=id>HIGH&&before%2==0",
+    "--set=number=row_number() --where=id>HIGH&&number%2==0",
+]
 NESTED_TYPES = {
     "geo": pa.struct([("lat", pa.int64()), ("tags", pa.list_(pa.string()))]),
     "items": pa.list_(pa.struct([("n", pa.int64())])),
@@ -94,4 +108,25 @@ def nested_pruning(trial: Trial, seed: str) -> None:
         require(row == wanted, f"{row} in place of {wanted}")
 
 
-CHECKS = {latest_rows: len(SELECTIONS) * len(LAYOUTS), nested_pruning: 4}
+def computed_pruning(trial: Trial, seed: str) -> None:
+    """A condition on computed columns gives the same result for Parquet as for Arrow, which has no statistics."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    table = pa.table({"id": range(ROWS), "k": [n if rng.random() < 0.95 else None for n in range(ROWS)]})
+    low, high = rng.randrange(100, ROWS // 4), rng.randrange(ROWS // 2, ROWS - 100)
+    query = COMPUTED_CONDITIONS[number % len(COMPUTED_CONDITIONS)].replace("LOW", str(low)).replace("HIGH", str(high))
+    query += rng.choice(["", " --reduce=sum(id*0.1),count(k)", " --by=id%3 --reduce=count"])
+    outputs = []
+    for extension in ["parquet", "arrow"]:
+        files = files_of(rng, table, 1, extension)
+        lookup = {"l.csv": f"k,v\n{low},1\n{high + 1},2\n".encode()}
+        outcome = trial.execute(Command(["map", *files, "-O", "csv", *query.split()], files | lookup), False)
+        require(outcome.exit == 0, f"exit code {outcome.exit}: {outcome.stderr.strip()}")
+        outputs.append((outcome.stdout, outcome.stderr.count("warning")))
+    require(outputs[0] == outputs[1], "statistics change the result")
+
+
+CHECKS = {
+    latest_rows: len(SELECTIONS) * len(LAYOUTS),
+    nested_pruning: 4,
+    computed_pruning: len(COMPUTED_CONDITIONS),
+}

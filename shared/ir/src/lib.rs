@@ -303,6 +303,7 @@ pub struct TypedFormula {
     makes_nulls: bool,
     calls: u64,
     defers: bool,
+    has_try: bool,
     is_mixed: bool,
     mixes_decimals: bool,
     loops: Vec<TypedLoop>,

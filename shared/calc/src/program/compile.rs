@@ -305,6 +305,9 @@ impl JobProgram {
             job.formulas = Some(formulas);
         }
         job.predicates = job.leading_predicates().unwrap_or_default();
+        if !job.predicates.is_empty() {
+            job.filter.get_or_insert_with(Filter::without_steps);
+        }
         if spec.exact && !spec.reduces() {
             return Err(refuse(Code::BadReduction)(&ReduceError::ExactWithoutReductions));
         }

@@ -109,6 +109,11 @@ impl Filter {
         Self { steps, rest, texts, text_bytes_max: text_bytes_max.unwrap_or(0) }
     }
 
+    /// Creates a filter that only removes the blocks that statistics rule out.
+    pub(super) fn without_steps() -> Self {
+        Self { steps: Vec::new(), rest: Rest::Later, texts: Vec::new(), text_bytes_max: 0 }
+    }
+
     /// Returns block columns that must not be null: the filter drops a row with a null in one, and raises no error.
     pub(super) fn required_columns(&self) -> Vec<usize> {
         let steps = if matches!(self.rest, Rest::Nothing) { &self.steps[..] } else { &[] };

@@ -105,6 +105,13 @@ pub(super) struct Condition {
     pub(super) stage: usize,
 }
 
+impl Condition {
+    /// Returns the names and types of the plan's columns.
+    pub(super) fn columns<'a>(&'a self, job: &'a JobProgram) -> &'a [(String, ColumnType)] {
+        if matches!(self.reads, PlanReads::Block) { &job.columns } else { &self.variables }
+    }
+}
+
 impl FormulaSet {
     /// Creates a set from a job's only formula and its condition, which both read the block's columns directly.
     pub(super) fn from_single(plan: Plan, condition: Option<Plan>) -> Self {
@@ -216,16 +223,16 @@ impl FormulaSet {
         self.formulas.first().filter(|formula| formula.name.is_none()).map(|formula| &*formula.plan)
     }
 
-    /// Returns the condition's formula, if the condition runs before every other formula.
-    pub(super) fn first_condition(&self) -> Option<&Formula> {
-        self.condition.as_ref().filter(|condition| condition.stage == 0).map(|condition| condition.plan.formula())
+    /// Returns the formulas that the condition depends on, which are the first of the set.
+    pub(super) fn before_condition(&self) -> &[SetFormula] {
+        let last = self.condition.as_ref().and_then(|condition| self.stages[..condition.stage].last());
+        &self.formulas[..last.map_or(0, |stage| stage.formulas.end)]
     }
 
     /// Compiles the [`guard`] of the condition.
     pub(super) fn guard(&self, job: &JobProgram, tier: TierChoice) -> Option<Plan> {
         let condition = self.condition.as_ref()?;
-        let variables = if matches!(condition.reads, PlanReads::Block) { &job.columns } else { &condition.variables };
-        guard::compile(condition.plan.formula(), variables, job, tier)
+        guard::compile(condition.plan.formula(), condition.columns(job), job, tier)
     }
 
     /// Builds the filter that runs before the formulas. Returns `None` if there is no condition, or if the condition
@@ -237,8 +244,7 @@ impl FormulaSet {
             formula.plan.vectorised().is_some_and(is_plain)
                 && !formula.supplied.as_deref().is_some_and(|supplied| supplied.can_fail(&formula.variables))
         };
-        let mut before = self.stages[..condition.stage].iter().flat_map(|stage| &self.formulas[stage.formulas.clone()]);
-        if !before.all(cannot_fail) {
+        if !self.before_condition().iter().all(cannot_fail) {
             return None;
         }
         let (mut columns, mut computed) = (job.columns.clone(), Vec::new());

@@ -1,7 +1,9 @@
 //! Projection and predicate pushdown: the columns and rows that a shard reads from a Parquet or Arrow file.
 
 use super::JobProgram;
-use super::intervals::predicates;
+use super::formulas::PlanReads;
+use super::intervals::{ComputedColumns, PushedFormula, predicates};
+use super::sheet::ValueSource;
 use quipu_formula::Formula;
 use quipu_ir::TypedFormula;
 use quipu_spec::job::{JobKind, RowFormat, TableFormat};
@@ -47,20 +49,46 @@ impl JobProgram {
         if schema.format != TableFormat::Parquet {
             return None;
         }
-        let condition = self.formulas.as_ref()?.first_condition()?;
+        let formulas = self.formulas.as_ref()?;
+        let mut computed = ComputedColumns::new();
+        for (index, formula) in formulas.before_condition().iter().enumerate() {
+            match &formula.supplied {
+                // A window's values come with the errors of an earlier pass.
+                Some(supplied) if supplied.can_fail(&formula.variables) || supplied.is_window() => return None,
+                Some(_) => {}
+                None => {
+                    computed.insert(index, self.pushed(formula.plan.vectorised()?.clone(), &formula.reads));
+                }
+            }
+        }
         // Ignore a column's statistics if a binding replaces its nulls, because the replacement may lie outside them.
         let has_statistics = |column: usize| {
             let (name, ty) = &self.variables[column];
             schema.columns.get(column).is_some_and(|own| own.ty == *ty)
                 && self.spec.bindings.iter().all(|(bound, _)| bound != name)
         };
+        let condition = formulas.condition.as_ref()?;
+        let whole = condition.plan.formula();
         let lower = |conjunct: &Formula| {
-            if !conjunct.variables().iter().all(|name| condition.variables().contains(name)) {
+            if !conjunct.variables().iter().all(|name| whole.variables().contains(name)) {
                 return None;
             }
-            TypedFormula::new(conjunct, &self.variables, &self.spec.bindings).ok()
+            let typed = TypedFormula::new(conjunct, condition.columns(self), &self.spec.bindings).ok()?;
+            Some(self.pushed(typed, &condition.reads))
         };
-        let conjuncts = condition.conjuncts(&self.limits, &self.definitions)?;
-        Some(predicates(&mut conjuncts.iter().map_while(lower), &has_statistics, &self.limits))
+        let conjuncts = whole.conjuncts(&self.limits, &self.definitions)?;
+        Some(predicates(&computed, &mut conjuncts.iter().map_while(lower), &has_statistics))
+    }
+
+    fn pushed(&self, typed: TypedFormula, reads: &PlanReads) -> Arc<PushedFormula> {
+        let in_table = |source: &ValueSource| match *source {
+            ValueSource::Input(slot) => ValueSource::Input(self.wanted[slot]),
+            ValueSource::Formula(_) => *source,
+        };
+        let sources = match reads {
+            PlanReads::Block => self.wanted.iter().copied().map(ValueSource::Input).collect(),
+            PlanReads::Chosen(reads) => reads.iter().map(in_table).collect(),
+        };
+        PushedFormula::new(typed, sources, &self.limits)
     }
 }

@@ -222,7 +222,12 @@ impl Supplied {
     /// Returns whether this value's error messages already name the window call or draw that failed, and so need no
     /// prefix.
     pub(super) fn names_errors(&self) -> bool {
-        matches!(&self.source, Supplier::Row { join, .. } if has_window_values(join)) || self.dependent().is_some()
+        self.is_window() || self.dependent().is_some()
+    }
+
+    /// Returns whether this value locates the row's results of window functions.
+    pub(super) fn is_window(&self) -> bool {
+        matches!(&self.source, Supplier::Row { join, .. } if has_window_values(join))
     }
 
     fn dependent(&self) -> Option<&Arc<DependentDraw>> {

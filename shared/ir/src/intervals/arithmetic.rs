@@ -35,7 +35,7 @@ pub(super) fn unary(operation: U, ends: &[Scalar; 2]) -> Interval {
         U::Decimal(DecimalFunction::Abs) if contains_zero(ends)? => Decimal(0.into()),
         _ => least,
     };
-    Some([least, greatest])
+    hull([least, greatest])
 }
 
 fn date_function(precision: Precision, function: DateFunction, [least, greatest]: [i64; 2]) -> Interval {

@@ -1,14 +1,16 @@
-//! Evaluates a condition over intervals of values, such as the minima and maxima in a file's statistics.
+//! Evaluates a formula over intervals of values, such as the minima and maxima in a file's statistics.
 
 mod arithmetic;
 mod constants;
 mod logic;
+mod satisfiable;
 
 use self::logic::{always, logical, text_call, text_test, truth};
 use crate::{
     BinaryOperation, ExpensiveFunction, Input, Operation, RegisterType, TypedFormula, UnaryOperation, call_arguments,
 };
 use quipu_kernel::compare::order;
+use quipu_kernel::decimal::with_places;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::Scalar;
@@ -27,16 +29,16 @@ pub struct ColumnInterval<'b> {
     pub is_null: Option<bool>,
 }
 
-/// What is known about a condition in some rows.
-#[derive(Clone, Copy, Debug)]
+/// What is known about a formula in some rows.
+#[derive(Clone, Debug)]
 pub struct IntervalOutcome {
-    /// The condition's value, if it is the same in all rows that do not fail.
-    pub value: Option<bool>,
-    /// Whether a row may fail for a reason other than a long string.
+    /// Bounds of the values other than null and NaN. Dates and timestamps are ints.
+    pub ends: Option<[Scalar; 2]>,
+    /// Whether a row may fail for a reason other than a long string, or may have a value outside `ends`.
     pub may_fail: bool,
 }
 
-/// A boolean formula that is prepared for the evaluation over intervals.
+/// A formula that is prepared for the evaluation over intervals.
 #[derive(Debug)]
 pub struct IntervalFormula {
     typed: TypedFormula,
@@ -57,7 +59,9 @@ impl IntervalFormula {
 
     /// Evaluates the formula for rows whose columns are described by `column`.
     pub fn evaluate<'b>(&self, column: &dyn Fn(usize) -> ColumnInterval<'b>) -> IntervalOutcome {
-        let (mut registers, mut may_fail) = (Vec::<Interval>::with_capacity(self.constants.len()), false);
+        let mut registers = Vec::<Interval>::with_capacity(self.constants.len());
+        // Within `try`, a long string gives the fallback, which the registers do not show.
+        let mut may_fail = self.typed.has_try && (self.typed.has_texts || !self.typed.tests.is_empty());
         for (instruction, constant) in self.typed.instructions.iter().zip(&self.constants) {
             let at = |register: u32| &registers[register as usize];
             let interval = match instruction.operation {
@@ -91,7 +95,11 @@ impl IntervalFormula {
             let any_int = || (instruction.ty == RegisterType::Int).then(|| [i64::MIN, i64::MAX].map(Scalar::Int));
             registers.push(interval.or_else(any_int));
         }
-        IntervalOutcome { value: truth(&registers[self.typed.result() as usize]), may_fail }
+        let (instructions, result) = (&self.typed.instructions, self.typed.result());
+        let is_refuted = matches!(instructions[result as usize].operation, Operation::Binary(BinaryOperation::Or, ..))
+            && !satisfiable::may_hold(instructions, registers.iter().map(truth).collect(), result);
+        let ends = if is_refuted { Some(always(false)) } else { registers.swap_remove(result as usize) };
+        IntervalOutcome { ends, may_fail }
     }
 
     fn input(&self, input: &Input, ColumnInterval { ends, is_null }: ColumnInterval<'_>) -> Interval {
@@ -123,7 +131,8 @@ fn in_register(value: &Scalar) -> Scalar {
     }
 }
 
-/// Returns the least interval that contains `values`, or `None` if one of them is NaN.
+/// Returns the least interval that contains `values`, or `None` if one of them is NaN. Decimals get the greatest
+/// scale among `values`, because an overflow depends on it.
 fn hull<const N: usize>(values: [Scalar; N]) -> Interval {
     let (mut least, mut greatest) = (&values[0], &values[0]);
     for value in &values {
@@ -132,6 +141,10 @@ fn hull<const N: usize>(values: [Scalar; N]) -> Interval {
         } else if order(value, greatest)?.is_gt() {
             greatest = value;
         }
+    }
+    if let (Scalar::Decimal(least), Scalar::Decimal(greatest)) = (least, greatest) {
+        let scale = values.iter().map(|value| if let Scalar::Decimal(own) = value { own.scale() } else { 0 }).max()?;
+        return Some([with_places(*least, scale)?, with_places(*greatest, scale)?].map(Scalar::Decimal));
     }
     Some([least.clone(), greatest.clone()])
 }

@@ -143,7 +143,7 @@ impl Lowerer<'_> {
             Some(ReadColumn { column, is_strict: names.strict.contains(name) && self.binding(name).is_none() })
         };
         let reads = names.inputs.iter().filter_map(read).collect();
-        let Effects { makes_nulls, calls, defers, has_texts, mixes_decimals, .. } = self.effects;
+        let Effects { makes_nulls, calls, defers, has_try, has_texts, mixes_decimals, .. } = self.effects;
         let (decimals, tests) = (self.builder.decimals.clone(), self.builder.tests.clone());
         let places = self.most_places(results[0]);
         let results = results.iter().map(|result| renamed[*result as usize]).collect();
@@ -163,6 +163,7 @@ impl Lowerer<'_> {
             makes_nulls,
             calls,
             defers,
+            has_try,
             is_mixed,
             mixes_decimals,
             loops: self.loops.lowered.clone(),

@@ -1,13 +1,15 @@
 //! Tests that the evaluation over intervals never excludes a row that satisfies its condition, or fails in it.
 
-use crate::program::intervals::predicates;
+use crate::program::intervals::{ComputedColumns, PushedFormula, predicates};
+use crate::program::sheet::ValueSource;
 use proptest::prelude::*;
 use proptest::sample::select;
+use quipu_engine::Plan;
 use quipu_formula::{Evaluator, Formula};
 use quipu_ir::TypedFormula;
 use quipu_kernel::compare::order;
 use quipu_spec::decimal::Decimal;
-use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, Scalar};
 use quipu_table::columnar::ColumnBounds;
 
@@ -46,14 +48,37 @@ fn statistics(rows: &[Row], column: usize) -> ColumnBounds {
     ends.map_or(ColumnBounds::Unknown, |ends| ColumnBounds::Between(ends.into()))
 }
 
-fn excludes(conjuncts: &[Formula], rows: &[Row]) -> bool {
-    let lower = |formula| TypedFormula::new(formula, &COLUMNS.map(|(name, ty)| (name.to_owned(), ty)), &[]).ok();
-    predicates(&mut conjuncts.iter().map_while(lower), &|_| true, &FormulaLimits::default()).iter().any(|predicate| {
+fn parse(text: &str) -> Formula {
+    Formula::parse(text, &FormulaLimits::default()).unwrap()
+}
+
+/// Returns whether statistics exclude `rows`. Each of `replaced` computes a column anew, before the `conjuncts` run.
+fn excludes(replaced: &[(usize, String)], conjuncts: &[Formula], rows: &[Row]) -> bool {
+    let (limits, mut columns) = (FormulaLimits::default(), COLUMNS.map(|(name, ty)| (name.to_owned(), ty)));
+    let (mut computed, mut sources) = (ComputedColumns::new(), Vec::from_iter((0..6).map(ValueSource::Input)));
+    for (index, (column, text)) in replaced.iter().enumerate() {
+        let plan = Plan::new(&parse(text), &columns, &[], &limits, TierChoice::Auto);
+        let Some((typed, ty)) = plan.vectorised().zip(plan.value_type().one()) else { return false };
+        computed.insert(index, PushedFormula::new(typed.clone(), sources.clone(), &limits));
+        (sources[*column], columns[*column].1) = (ValueSource::Formula(index), ty);
+    }
+    let typed = conjuncts.iter().map_while(|formula| TypedFormula::new(formula, &columns, &[]).ok());
+    let mut pushed = typed.map(|typed| PushedFormula::new(typed, sources.clone(), &limits));
+    predicates(&computed, &mut pushed, &|_| true).iter().any(|predicate| {
         predicate.excludes(&Vec::from_iter(predicate.columns().iter().map(|column| statistics(rows, *column))))
     })
 }
 
-fn condition() -> impl Strategy<Value = String> {
+fn replacement() -> impl Strategy<Value = (usize, String)> {
+    let others = [(3, "left(s, 1)"), (3, "coalesce(s, 'b')"), (3, "if(b, s, 'a')"), (4, "date(t)"), (4, "date(t) + n")];
+    prop_oneof![
+        2 => (0..3_usize, number()),
+        1 => (Just(5), condition()),
+        1 => select(others.to_vec()).prop_map(|(column, text)| (column, text.to_owned())),
+    ]
+}
+
+fn number() -> impl Strategy<Value = String> {
     let number = select(
         &[
             "n",
@@ -92,10 +117,13 @@ fn condition() -> impl Strategy<Value = String> {
         "int(A)",
         "float(A)",
     ];
-    let number = number.prop_map(String::from).prop_recursive(2, 3, 2, move |inner| {
+    number.prop_map(String::from).prop_recursive(2, 3, 2, move |inner| {
         (select(forms.to_vec()), inner.clone(), inner)
             .prop_map(|(form, a, b)| form.replacen('B', &b, 1).replacen('A', &a, 1))
-    });
+    })
+}
+
+fn condition() -> impl Strategy<Value = String> {
     let others = select(
         &[
             ("s", "\"ab\""),
@@ -111,7 +139,7 @@ fn condition() -> impl Strategy<Value = String> {
     )
     .prop_map(|(a, b)| (a.to_owned(), b.to_owned()));
     let compared =
-        (prop_oneof![2 => (number.clone(), number), 1 => others], select(&["<", "<=", "==", "!=", ">=", ">"][..]));
+        (prop_oneof![2 => (number(), number()), 1 => others], select(&["<", "<=", "==", "!=", ">=", ">"][..]));
     let tests = [
         "b",
         "b == false",
@@ -133,17 +161,21 @@ fn condition() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig::with_cases(4_000))]
 
     #[test]
     fn condition_is_false_or_null_in_pruned_rows(
+        replaced in prop::collection::vec(replacement(), 0..3),
         texts in prop::collection::vec(condition(), 1..3),
         rows in prop::collection::vec(prop::array::uniform6(0..6_usize), 1..4),
     ) {
         let limits = FormulaLimits::default();
-        let conjuncts = Vec::from_iter(texts.iter().map(|text| Formula::parse(text, &limits).unwrap()));
-        for row in if excludes(&conjuncts, &rows) { &rows[..] } else { &[] } {
-            let values = Vec::from_iter((0..6).map(|column| (COLUMNS[column].0.to_owned(), cell(column, row[column]))));
+        let conjuncts = Vec::from_iter(texts.iter().map(|text| parse(text)));
+        for row in if excludes(&replaced, &conjuncts, &rows) { &rows[..] } else { &[] } {
+            let mut values = Vec::from_iter((0..6).map(|at| (COLUMNS[at].0.to_owned(), cell(at, row[at]))));
+            for (column, text) in &replaced {
+                values[*column].1 = Evaluator::new(&parse(text), &[], &values, &limits).evaluate_once().unwrap();
+            }
             let mut results = conjuncts.iter().map(|own| Evaluator::new(own, &[], &values, &limits).evaluate_once());
             let value = results.find(|value| !matches!(value, Ok(Scalar::Boolean(true))));
             prop_assert!(matches!(value, Some(Ok(Scalar::Boolean(false) | Scalar::Empty))), "{value:?} for {values:?}");
@@ -164,6 +196,8 @@ fn common_conditions_exclude_rows() {
         "starts_with(s, \"b\")",
         "contains((\"\", \"c\"), s)",
         "(n > 5 && n < 9) || (x > 3 && x < 4)",
+        "(n == 5 && s == 'a') || (n == 7 && x < 0.5 && d > 0)",
+        "(s == 'a' && x < 0.5 && d > 0 && n == 5) || n == 7",
         "2 * n + 1 > 5",
         "abs(x - 5) < 2",
         "d * 100 > 200 / 3.0",
@@ -173,8 +207,36 @@ fn common_conditions_exclude_rows() {
         "left(s, 1) == lower('B')",
         "s ilike '%a%'; n % 2 == 0; n * n < 9; x > 3",
     ] {
-        let conjuncts =
-            Vec::from_iter(text.split(';').map(|own| Formula::parse(own, &FormulaLimits::default()).unwrap()));
-        assert!(excludes(&conjuncts, &[[1; 6], [2; 6], [5; 6]]), "{text}");
+        let conjuncts = Vec::from_iter(text.split(';').map(parse));
+        assert!(excludes(&[], &conjuncts, &[[1; 6], [2; 6], [5; 6]]), "{text}");
+    }
+}
+
+#[test]
+fn computed_columns_exclude_rows_unless_they_may_fail() {
+    for (column, formula, condition, is_excluded) in [
+        (0, "year(t)", "n == 1971", true),
+        (2, "d * n", "d > 100", true),
+        (3, "left(s, 1)", "s == 'b'", true),
+        (4, "date(t)", "t > '1971-01-01'", true),
+        (5, "n > 5 && n < 9", "b", true),
+        (0, "n + 1", "x > 3", true),
+        (0, "1 % n", "x > 3", false),
+        (0, "n + 5", "n > 3", false),
+        (0, "coalesce(n, 7)", "n > 3", false),
+    ] {
+        let found = excludes(&[(column, formula.into())], &[parse(condition)], &[[1; 6], [2; 6], [5; 6]]);
+        assert_eq!(found, is_excluded, "{formula}: {condition}");
+    }
+}
+
+#[test]
+fn failure_between_the_ends_prevents_pruning() {
+    for text in [
+        format!("if(b, dec('0.1{}'), d) * 10000000000 > 1e12", "0".repeat(29)),
+        format!("abs(d) - dec('1{}') > 0", "0".repeat(37)),
+        "try(len(upper(s)) % 2, 10) > 9".into(),
+    ] {
+        assert!(!excludes(&[], &[parse(&text)], &[[0; 6], [1; 6], [3; 6]]), "{text}");
     }
 }
