@@ -244,7 +244,10 @@ async fn follower_recovered_as_standalone_keeps_the_replicated_state() {
     let now = alone.meta().expect("read").expect("a head");
     assert_eq!((now.last_applied, now.epoch, now.last_ms), (head.last_applied, head.epoch, head.last_ms));
     assert!(now.last_job >= head.last_job + 1_000_000, "the ids of lost jobs are skipped");
-    assert_eq!(records(&alone)[1..], before[1..], "all tables after that of the head");
+    let mut after = records(&alone);
+    let (_, pauses) = after.iter_mut().find(|(table, _)| *table == Table::Pauses).expect("every table");
+    assert!(pauses.remove(&b"*rollback"[..]).is_some(), "the recovery records its time");
+    assert_eq!(after[1..], before[1..], "all tables after that of the head");
     let next = alone.decide(vec![submit(new_job(None))]).await.expect("decided");
     assert_eq!(next, [CommandOutcome::Accepted(JobId(now.last_job + 1))]);
 }
