@@ -5,12 +5,13 @@ use super::{DatasetWriter, OutputTarget};
 use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
 use crate::temporary::is_memory_file;
+use quipu_calc::formula::{add_needed, defined_name};
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::columnar::Codec;
 use quipu_calc::totals::bound_total;
 use quipu_spec::access::Namespace;
 use quipu_spec::dataset::{CommitMode, Dataset, PartLocation};
-use quipu_spec::job::{JobKind, JobSpec, SortKey, TableInput};
+use quipu_spec::job::{Division, JobKind, JobSpec, OnError, SortKey, TableInput};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -79,6 +80,15 @@ pub(super) fn fingerprint(
     let query = json!([job(&variables), joins, sort, origin.limit.or(spec.limit).or(spec.end_row)]);
     let mut values = vec![("job".to_owned(), job(&bindings)), ("query".into(), query)];
     values.extend(input.map(|(name, value)| (name.into(), value)));
+    values.push(("division".into(), json!(spec.symbols.end_user || spec.symbols.division == Some(Division::Float))));
+    // One digest for each function, because only a worker knows those of the cluster.
+    let mut called = Vec::new();
+    add_needed(&mut called, &[&spec.symbols.definitions.iter().cloned().collect()], spec.formulas());
+    values.extend(called.iter().map(|text| (digest_name("function", defined_name(text)), json!(text))));
+    // A run that stops at a failed row has committed the rows of every policy.
+    if spec.on_error != OnError::Fail {
+        values.push(("on_error".into(), json!(spec.on_error)));
+    }
     // Every mode can create a dataset, so a run that does matches all of them.
     if mode != CommitMode::Create {
         values.push(("mode".into(), json!([mode, mode.replaces_rows() && reads_output])));
@@ -143,7 +153,7 @@ impl OutputTarget {
         let mut spec = JobSpec::new(JobKind::Eval { formulas: Vec::new() });
         spec.queue.namespace = namespace;
         let mut writer = DatasetWriter::new(self, spec, Codec::Snappy);
-        writer.run.fingerprint.retain(|name, _| name != "job" && name != "query");
+        writer.run.fingerprint.retain(|name, _| !["job", "query", "division"].contains(&name.as_str()));
         let (manifest, own) = (writer.dir.manifest()?.manifest, writer.run.fingerprint.get("workbook"));
         Ok(manifest.run_like(&writer.run.id).is_some_and(|run| {
             own.is_some()
