@@ -146,6 +146,7 @@ impl UpArgs {
         let secret_file = secret_file(context)?;
         let secret = ClusterSecret::load_or_create(&secret_file).map_err(|error| secret_file::failure(&error))?;
         let secret_file = std::path::absolute(&secret_file).unwrap_or(secret_file);
+        warn_of_shared_secret(context, &secret_file);
         let (wanted, followed) = watch::channel(0);
         let plan = self.plan(context, &secret, followed).await?;
         plan.masters.iter().try_for_each(check_ports)?;
@@ -377,6 +378,16 @@ async fn address_of(host: &Host, master: IpAddr) -> Result<IpAddr, String> {
         let kind = if master.is_ipv4() { "IPv4" } else { "IPv6" };
         format!("{} has no {kind} address that the master at {master} can reach, only {found:?}", host.name)
     })
+}
+
+/// Warns if jobs may read the secret's file. The nodes cannot check that, because they get only its content.
+fn warn_of_shared_secret(context: &Context, file: &Path) {
+    if let Ok(Some(dir)) = context.config().shared_dirs().dir_of(file) {
+        context.ui.warn(&format!(
+            "the shared directory {} holds the cluster's secret, so jobs can read it; give a --secret-file outside it",
+            dir.display()
+        ));
+    }
 }
 
 /// Returns the path of the secret: the configured one, or a file in the user's state directory.
