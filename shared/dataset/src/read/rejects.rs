@@ -48,8 +48,19 @@ impl LocalTable {
                 let output =
                     program.run_with(shard.clone(), &input, lookups, &control, &self.memory).map_err(internal)?;
                 let failed: Vec<u64> = output.errors.iter().map(|error| error.row - shard.start).collect();
-                let positions = spans.locations(&self.schema, &failed)?;
-                for (error, position) in output.errors.iter().zip(positions) {
+                let mut pending = output.errors.iter().zip(spans.locations(&self.schema, &failed)?);
+                if self.schema.format.is_columnar() {
+                    let mut written = Ok(());
+                    // A column that the job does not read may be unreadable. The remaining rows then have no text.
+                    let _ = spans.json_rows(&self.schema, shard.clone(), &failed, &self.memory, &mut |text| {
+                        if let (Ok(()), Some((error, position))) = (&written, pending.next()) {
+                            let position = RowLocation { text: text.to_vec().into(), ..position };
+                            written = out.write_all(&csv_line(record(error, position), b','));
+                        }
+                    });
+                    written.map_err(internal)?;
+                }
+                for (error, position) in pending {
                     out.write_all(&csv_line(record(error, position), b',')).map_err(internal)?;
                 }
                 (next, found) = (shard.end - output.rows_left, found + output.failed);

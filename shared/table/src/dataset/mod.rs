@@ -8,6 +8,7 @@
 mod columnar_parts;
 mod doubts;
 mod index;
+mod json_rows;
 pub mod range_index;
 mod records;
 mod scan_buffers;
