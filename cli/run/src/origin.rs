@@ -1,4 +1,5 @@
-//! Names the files that a job's tables came from, which a dataset compares when an idempotency key is used again.
+//! Names the files that a job's tables came from. They are compared with the job's outputs, and with those of an
+//! earlier run when an idempotency key is used again.
 
 use crate::failure::Failure;
 use quipu_dataset::{DatasetVersion, OpenDataset, TableOrigin, is_storage_failure};
@@ -22,6 +23,18 @@ pub(crate) fn has_files_of(table: &OpenDataset, output: &Path) -> Result<bool, F
     // Versions cover partitions that are links, and canonical paths cover links to partitions.
     let read = DatasetVersion::oldest_read(table.versions().iter(), &output.to_string_lossy(), &SharedDirs::Any);
     Ok(read.is_some_and(|read| !read.is_search()) || !table_origin(table, output)?.runs.is_empty())
+}
+
+/// Resolves the links of a path whose last component need not exist.
+pub(crate) fn real_path(path: &Path) -> PathBuf {
+    let in_parent = || Some(Path::new(".").join(path.parent()?).canonicalize().ok()?.join(path.file_name()?));
+    path.canonicalize().ok().or_else(in_parent).unwrap_or_else(|| path.into())
+}
+
+/// Returns whether the [`real_path`] `path` is a file of the job's table or of a lookup.
+pub(crate) fn is_input(path: &Path, tables: &JobTables) -> bool {
+    let mut parts = tables.table.iter().chain(tables.lookups.values()).flat_map(|table| table.parts());
+    path.is_file() && parts.any(|part| Path::new(&part.name).canonicalize().is_ok_and(|own| own == path))
 }
 
 fn table_origin(table: &OpenDataset, output: &Path) -> Result<TableOrigin, Failure> {

@@ -2,12 +2,14 @@
 //! a table.
 
 use crate::failure::{Exit, Failure};
+use crate::origin::{is_input, real_path};
 use crate::output::destination::Destination;
 use crate::rows::RowsPlan;
 use crate::runner::JobOptions;
 use crate::signals::blocking;
 use crate::{Session, runner, warnings};
-use quipu_dataset::words_of;
+use quipu_dataset::{format_of_extension, words_of};
+use quipu_node::objects::is_url;
 use quipu_plan::{JobTables, OpenTable};
 use quipu_spec::job::{JobSpec, OnError};
 use std::io::Write;
@@ -25,12 +27,6 @@ pub struct RejectOptions {
     pub strict_exit: bool,
 }
 
-/// Resolves the links of a path whose last component need not exist.
-fn real_path(path: &Path) -> PathBuf {
-    let in_parent = || Some(Path::new(".").join(path.parent()?).canonicalize().ok()?.join(path.file_name()?));
-    path.canonicalize().ok().or_else(in_parent).unwrap_or_else(|| path.into())
-}
-
 impl RejectOptions {
     /// Returns whether the client must rerun the job locally over the table, which `--rejects` does to find the failed
     /// rows.
@@ -42,6 +38,7 @@ impl RejectOptions {
         match (&self.rejects, on_error) {
             (Some(_), OnError::Fail) => Err(Failure::usage("--rejects is for jobs that continue after a row fails")
                 .hint("add --on-error skip, or --on-error null")),
+            (Some(path), _) if is_url(&path.to_string_lossy()) => Err(Failure::usage("--rejects needs a local file")),
             _ => Ok(()),
         }
     }
@@ -56,18 +53,14 @@ impl RejectOptions {
         args: &JobOptions,
     ) -> Result<(), Failure> {
         let Some(table) = &tables.table else { return plan.run(session, spec, args).await };
-        warnings::warn_of_output_file(&session.ui, self.rejects.as_deref());
+        if let Some(warning) = plan.output_path().and_then(|path| table.own_output_warning(path.to_str()?)) {
+            session.ui.warn(&warning);
+        }
         let out = self.rejects.as_deref().map(|path| Destination::open(Some(path))).transpose()?;
         session.signals.leftover(out.as_ref().and_then(Destination::temporary));
-        let is_in_output = match (&self.rejects, plan.output_path()) {
-            (Some(rejects), Some(output)) if out.as_ref().and_then(Destination::temporary).is_some() => {
-                let [rejects, output] = [rejects, output].map(real_path);
-                if rejects == output {
-                    return Err(
-                        Failure::usage("--rejects names the output file").hint("give the rejects a file of their own")
-                    );
-                }
-                rejects.starts_with(output)
+        let is_in_output = match &self.rejects {
+            Some(path) if out.as_ref().and_then(Destination::temporary).is_some() => {
+                check_location(session, path, plan.output_path(), tables)?
             }
             _ => false,
         };
@@ -125,6 +118,35 @@ impl RejectOptions {
         hidden_rejects.map_or(Ok(()), Destination::commit).map_err(Failure::after_commit)?;
         if is_failure { Err(Failure::silent(Exit::Evaluation)) } else { Ok(()) }
     }
+}
+
+/// Fails if the file `rejects` would replace the job's output or one of its inputs, and warns if a dataset's readers
+/// would read it. Returns whether it is in the output's directory.
+fn check_location(
+    session: &Session,
+    rejects: &Path,
+    output: Option<&Path>,
+    tables: &JobTables,
+) -> Result<bool, Failure> {
+    let refuse = |what| Failure::usage(format!("--rejects names {what}")).hint("give the rejects a file of their own");
+    let [path, output] = [rejects, output.unwrap_or("/dev/stdout".as_ref())].map(real_path);
+    if path == output {
+        return Err(refuse("the output file"));
+    }
+    if is_input(&path, tables) {
+        return Err(refuse("an input file"));
+    }
+    let below = path.strip_prefix(output).ok();
+    let is_table = path.extension().and_then(|end| format_of_extension(end.to_str()?)).is_some();
+    if is_table && below.is_some_and(|below| !below.iter().any(|name| name.to_string_lossy().starts_with(['_', '.']))) {
+        session.ui.warn(&format!(
+            "{} is inside the output dataset, whose readers would get its rows too; write the rejects outside it",
+            rejects.display()
+        ));
+    } else {
+        warnings::warn_of_output_file(&session.ui, Some(rejects));
+    }
+    Ok(below.is_some())
 }
 
 /// Adds to `failure` the details that only the client knows: the name of the table's file, and how a column's type was

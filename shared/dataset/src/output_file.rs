@@ -1,13 +1,18 @@
 //! An output file that appears complete or not at all.
 
+use crate::dir::CommittedFiles;
+use crate::dir::layout::MANIFEST;
 use crate::error::{DatasetError, is_storage_failure};
 #[cfg(target_os = "linux")]
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use quipu_node::objects::is_url;
+use quipu_spec::dataset::run_of;
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufWriter, IsTerminal, PipeWriter, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::thread::{self, JoinHandle};
 use tempfile::NamedTempFile;
@@ -35,12 +40,15 @@ enum Target {
 }
 
 impl OutputFile {
-    /// Starts writing the file at `path`. A pipe or device is written directly.
+    /// Starts writing the file at `path`. A pipe, a device or an open descriptor such as `/dev/stdout` is written
+    /// directly.
     ///
     /// # Errors
-    /// If `path` is a directory or is not writable.
+    /// If `path` is a directory, is not writable, or belongs to a dataset.
     pub fn create(path: &Path) -> Result<Self, DatasetError> {
-        Self::open_file(path).map_err(|error| DatasetError::write(&path.to_string_lossy(), error))
+        let file = Self::open_file(path).map_err(|error| DatasetError::write(&path.to_string_lossy(), error))?;
+        refuse_dataset_file(&file.path.to_string_lossy())?;
+        Ok(file)
     }
 
     /// Creates an output that writes to `pipe`. `name` identifies the output in error messages.
@@ -67,6 +75,12 @@ impl OutputFile {
     }
 
     fn open_file(path: &Path) -> io::Result<Self> {
+        if let Some(file) = open_descriptor(path).transpose()? {
+            return Ok(Self {
+                path: path.into(),
+                target: Target::Stream(BufWriter::with_capacity(BUFFER_BYTES, file)),
+            });
+        }
         // Resolve symbolic links, so that the commit replaces the link's target and not the link itself.
         let path = match fs::canonicalize(path) {
             Err(error) if is_storage_failure(&error) => return Err(error),
@@ -117,6 +131,30 @@ impl OutputFile {
         };
         replace().map_err(|error| DatasetError::write(&path.to_string_lossy(), error))
     }
+}
+
+/// Opens `path` if it names a descriptor of this process. Replacing the file behind it would lose its other output.
+fn open_descriptor(path: &Path) -> Option<io::Result<File>> {
+    let name = path.to_str()?;
+    Some(match (name, name.strip_prefix("/dev/fd/").or(name.strip_prefix("/proc/self/fd/"))) {
+        // A duplicate shares its offset with the original.
+        ("/dev/stdout", _) | (_, Some("1")) => io::stdout().as_fd().try_clone_to_owned().map(File::from),
+        ("/dev/stderr", _) | (_, Some("2")) => io::stderr().as_fd().try_clone_to_owned().map(File::from),
+        (_, Some(number)) if !number.contains('/') => File::options().append(true).open(path),
+        _ => return None,
+    })
+}
+
+/// Fails if the output file or object `name` would replace a dataset's manifest, or one of its local data files.
+pub(crate) fn refuse_dataset_file(name: &str) -> Result<(), DatasetError> {
+    let is_listed = || matches!(CommittedFiles::new(&Arc::default()).has(name), Ok(Some(true)));
+    if Path::new(name).ends_with(MANIFEST) || (!is_url(name) && run_of(name).is_some() && is_listed()) {
+        return Err(DatasetError::InvalidOptions {
+            message: format!("{name} is part of a dataset, and cannot be replaced alone"),
+            hint: Some("name another file, or write to the dataset's directory with --overwrite or --append"),
+        });
+    }
+    Ok(())
 }
 
 /// Syncs a file in the background while more bytes are written.

@@ -161,7 +161,13 @@ impl TableOpener {
 
     /// Opens the file of a lookup. Fails if it exceeds `lookup_bytes_max`.
     pub(crate) fn lookup_file<'t>(&self, table: &'t OpenTable) -> Result<LookupBytes<'t>, PlanError> {
-        let not_one = || PlanError::new(Code::BadLookup, "a lookup table must be a single local file");
+        let not_one = || {
+            PlanError::new(
+                Code::BadLookup,
+                format!("a lookup table must be a single local file, unlike {}", table.name),
+            )
+            .with_hint("combine the rows first: quipu map TABLE -o lookup.parquet")
+        };
         let path = table.local_file().ok_or_else(not_one)?;
         let unreadable = |error| PlanError::read(&path.display(), error);
         let file = self.storage.folders.open(None, path).map_err(|error| unreadable(error.into()))?;

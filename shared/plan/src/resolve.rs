@@ -136,6 +136,9 @@ impl TableOpener {
             spec.output_read = DatasetVersion::oldest_read(tables.versions(), &sink.folder, dirs);
         }
         if let Some(table) = &tables.table {
+            if let Some(warning) = table.own_output_warning(&sink.folder) {
+                self.observer.warn(&warning);
+            }
             table.type_empty_columns(spec, &self.storage, &self.limits.formula);
         }
         let table = tables.table.as_deref();

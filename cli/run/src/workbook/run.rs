@@ -2,6 +2,7 @@
 
 use super::{OpenBook, require_valid, test_runner};
 use crate::failure::{Exit, Failure};
+use crate::origin::{is_input, real_path};
 use crate::output::destination::Destination;
 use crate::output::encoder::Encoder;
 use crate::rows::RowsPlan;
@@ -16,7 +17,7 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobSpec, QueueOptions, RowFormat, Scalar, TableInput};
 use quipu_workbook::{BookCellKind, BookPass, BookPlan, REDUCE, ROWS};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Instant;
@@ -56,7 +57,7 @@ impl WorkbookCommand {
         open.book.input.options.shared |= self.shared;
         open.partition_by.clone_from(&self.dataset.partition_by);
         open.open_tables(&session, &self.inputs).await?;
-        let mut outputs = self.outputs(context, &open)?;
+        let mut outputs = self.outputs(context, &session, &open)?;
         let plan = open.plan(&session, Some(outputs.keys().cloned().collect()));
         // A committed rewrite may have removed columns that the workbook reads.
         if !plan.errors.is_empty()
@@ -85,7 +86,12 @@ impl WorkbookCommand {
     }
 
     /// Returns the destination and format of each requested result, by its name.
-    fn outputs(&self, context: &Context, open: &OpenBook) -> Result<BTreeMap<String, RowsPlan>, Failure> {
+    fn outputs(
+        &self,
+        context: &Context,
+        session: &Session,
+        open: &OpenBook,
+    ) -> Result<BTreeMap<String, RowsPlan>, Failure> {
         let OutputOptions { output, format, .. } = &self.output;
         let mut files = BTreeMap::new();
         let is_chosen = self.show.is_some() || output.is_some() || format.is_some();
@@ -93,8 +99,16 @@ impl WorkbookCommand {
         if is_single {
             files.insert(self.show.clone().unwrap_or_else(|| open.book.results().remove(0)), output.clone());
         } else {
+            let mut taken = BTreeSet::new();
             for (result, file) in &open.book.outputs {
                 let path = open.dir.resolve(&file.text).map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
+                let real = real_path(&path);
+                let is_rewrite = result == ROWS && self.inputs.iter().any(|input| real_path(input) == real);
+                if (!is_rewrite && is_input(&real, &open.tables)) || !taken.insert(real) {
+                    // The workbook's own check names the line, if the paths are spelled alike.
+                    require_valid(session, &open.plan(session, None))?;
+                    return Err(Failure::new(Exit::Data, format!("{} is an input or another output too", file.text)));
+                }
                 files.insert(result.clone(), Some(path));
             }
         }

@@ -4,6 +4,7 @@
 //! on their absence, so its commit applies the same patterns to the manifest. That needs no version, and so also works
 //! for a dataset that did not exist.
 
+use super::OpenDataset;
 use super::pattern::FilePattern;
 use crate::dir::layout::absolute;
 use crate::dir::{CommittedFiles, Manifest};
@@ -104,6 +105,37 @@ impl DatasetVersion {
             compile(glob).is_some_and(|own| own.may_enter(prefix) && !prefix.split('/').any(|name| own.hides(name)))
         });
         (!patterns.is_empty()).then(|| DatasetRead { patterns, ..DatasetRead::default() })
+    }
+}
+
+impl OpenDataset {
+    /// Returns a warning if a directory or pattern has selected the job's `output`, a file or a dataset, among other
+    /// files. Each run of the job then reads the rows of the previous run too.
+    pub fn own_output_warning(&self, output: &str) -> Option<String> {
+        let name = Path::new(output).file_name()?.to_str()?;
+        if self.parts.len() < 2 || !self.parts.iter().any(|part| part.name.split('/').any(|own| own == name)) {
+            return None;
+        }
+        let (dir, file) = output.split_at(output.rfind('/').map_or(0, |slash| slash + 1));
+        let (dirs, enclosing) = (&self.storage.folders, enclosing(dir, &self.storage.folders));
+        let selected = |version: &DatasetVersion| {
+            let Observation::Search(DatasetPattern { glob, prefix }) = &version.seen else { return None };
+            let (id, pattern) = (DirectoryId::new(&version.root, dirs)?, compile(glob)?);
+            let (_, below) = enclosing.iter().find(|(above, _)| *above == id)?;
+            let start = format!("{prefix}{below}{file}");
+            let base = version.root.strip_suffix(prefix.as_str())?;
+            let is_output =
+                |path: &str| !start.is_empty() && Path::new(path).starts_with(&start) && pattern.takes(path);
+            Some(
+                self.parts.iter().filter(|part| absolute(&part.name).strip_prefix(base).is_some_and(is_output)).count(),
+            )
+        };
+        self.versions.iter().filter_map(selected).any(|count| (1..self.parts.len()).contains(&count)).then(|| {
+            format!(
+                "the table includes the output {output}, so each run also reads the rows of the previous run; write \
+                 outside the input's directory, or name the inputs one by one"
+            )
+        })
     }
 }
 

@@ -144,6 +144,7 @@ impl OutputTarget {
                 hint: Some("write to s3://, gs:// or az://"),
             });
         }
+        crate::output_file::refuse_dataset_file(location)?;
         let location: &str = if options.direct && !is_url(location) {
             // Make the path absolute, because workers have a different working directory.
             &plain_directory(location).map_err(|error| DatasetError::write(location, error))?
