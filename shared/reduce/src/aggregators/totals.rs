@@ -196,7 +196,8 @@ impl Totals {
     /// rows that were not added because their floats do not fit the fixed-point format.
     pub(super) fn add(&mut self, terms: BlockTerms<'_>, groups: &[u32], count: usize) -> Vec<usize> {
         let BlockTerms { layout, bound, ints: [y, x], floats, columns, decimals } = terms;
-        (self.layout, self.bound) = (layout, self.bound + bound);
+        // Blocks before the first group have added nothing, so `accepts` does not limit the sum of their bounds.
+        (self.layout, self.bound) = (layout, if self.cells.is_empty() { bound } else { self.bound + bound });
         self.cells.resize(count * layout.width(), 0);
         match layout {
             TotalsLayout::Count => scatter(&mut self.cells, groups, groups.iter().map(|_| [1])),
