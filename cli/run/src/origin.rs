@@ -33,8 +33,16 @@ pub(crate) fn real_path(path: &Path) -> PathBuf {
 
 /// Returns whether the [`real_path`] `path` is a file of the job's table or of a lookup.
 pub(crate) fn is_input(path: &Path, tables: &JobTables) -> bool {
-    let mut parts = tables.table.iter().chain(tables.lookups.values()).flat_map(|table| table.parts());
-    path.is_file() && parts.any(|part| Path::new(&part.name).canonicalize().is_ok_and(|own| own == path))
+    tables.table.iter().chain(tables.lookups.values()).any(|table| is_part(path, table))
+}
+
+/// Returns whether the [`real_path`] or URL `path` is a file of `table`.
+pub(crate) fn is_part(path: &Path, table: &OpenDataset) -> bool {
+    let mut names = table.parts().iter().map(|part| Path::new(&part.name));
+    if is_url(&path.to_string_lossy()) {
+        return names.any(|name| name == path);
+    }
+    path.is_file() && names.any(|name| name.canonicalize().is_ok_and(|own| own == path))
 }
 
 fn table_origin(table: &OpenDataset, output: &Path) -> Result<TableOrigin, Failure> {

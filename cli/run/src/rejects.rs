@@ -69,7 +69,8 @@ impl RejectOptions {
         // A worker's commit may remove the files of a lookup or of the table. Only lookups fit in memory.
         let follows_commit = is_direct && out.is_some();
         let lookups = follows_commit.then(load_lookups).transpose()?;
-        let loses_rejects = follows_commit && !session.ui.is_strict() && plan.may_remove(table)?;
+        let replaces_table = out.is_some() && plan.may_remove(table)?;
+        let loses_rejects = follows_commit && !session.ui.is_strict() && replaces_table;
         plan.commits_strictly = loses_rejects;
         let ended = plan.run_until_commit(session, spec.clone(), args).await;
         let is_committed = is_direct && ended.is_ok();
@@ -107,12 +108,21 @@ impl RejectOptions {
             let spec = JobSpec { sort: Vec::new(), ..spec.shard_spec().into_owned() };
             let write = move || {
                 let first_failed = job.row_errors.first().map(|error| error.row);
-                table.write_rejects(&spec, &lookups, &limits, first_failed, job.rows_failed, &mut out)?;
+                let warning =
+                    table.write_rejects_checked(&spec, &lookups, &limits, first_failed, job.rows_failed, &mut out)?;
                 out.flush().map_err(|error| out.failure(&error))?;
+                if let Some(warning) = &warning
+                    && replaces_table
+                {
+                    return Err(Failure::new(Exit::Data, warning.clone())
+                        .hint("the output would replace them; write it elsewhere"));
+                }
                 // A dataset's commit would refuse the file as another program's.
-                if is_in_output { Ok(Some(out)) } else { out.commit().map(|()| None) }
+                Ok((if is_in_output { Some(out) } else { out.commit().map(|()| None)? }, warning))
             };
-            hidden_rejects = blocking(&session.signals, write).await.map_err(late)?;
+            let warning;
+            (hidden_rejects, warning) = blocking(&session.signals, write).await.map_err(late)?;
+            warning.iter().for_each(|text| session.ui.advise(text));
         }
         output.commit(session).await?;
         hidden_rejects.map_or(Ok(()), Destination::commit).map_err(Failure::after_commit)?;

@@ -2,7 +2,7 @@
 
 use crate::failure::Failure;
 use crate::limit;
-use crate::origin::{has_files_of, table_origins};
+use crate::origin::{has_files_of, is_part, real_path, table_origins};
 use crate::output::Format;
 use crate::output::destination::Destination;
 use crate::output::encoder::{Encoder, Verbatim};
@@ -167,11 +167,12 @@ impl RowsPlan {
         self.staged.as_ref().is_some_and(StagedOutput::is_direct)
     }
 
-    /// Returns whether the commit of the output dataset may remove files of `table`.
+    /// Returns whether the commit of the output may remove or replace files of `table`.
     pub(crate) fn may_remove(&self, table: &OpenTable) -> Result<bool, Failure> {
         match self.output.file() {
             Some(output) if self.replaces_rows => has_files_of(table, output),
-            _ => Ok(false),
+            Some(output) => Ok(is_part(&real_path(output), table)),
+            None => Ok(false),
         }
     }
 

@@ -5,7 +5,7 @@ use crate::dir::layout::MANIFEST;
 use crate::error::{DatasetError, is_storage_failure};
 #[cfg(target_os = "linux")]
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use quipu_node::objects::is_url;
+use quipu_node::objects::ObjectStores;
 use quipu_spec::dataset::run_of;
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufWriter, IsTerminal, PipeWriter, Write};
@@ -47,7 +47,7 @@ impl OutputFile {
     /// If `path` is a directory, is not writable, or belongs to a dataset.
     pub fn create(path: &Path) -> Result<Self, DatasetError> {
         let file = Self::open_file(path).map_err(|error| DatasetError::write(&path.to_string_lossy(), error))?;
-        refuse_dataset_file(&file.path.to_string_lossy())?;
+        refuse_dataset_file(&file.path.to_string_lossy(), &Arc::default())?;
         Ok(file)
     }
 
@@ -145,10 +145,10 @@ fn open_descriptor(path: &Path) -> Option<io::Result<File>> {
     })
 }
 
-/// Fails if the output file or object `name` would replace a dataset's manifest, or one of its local data files.
-pub(crate) fn refuse_dataset_file(name: &str) -> Result<(), DatasetError> {
-    let is_listed = || matches!(CommittedFiles::new(&Arc::default()).has(name), Ok(Some(true)));
-    if Path::new(name).ends_with(MANIFEST) || (!is_url(name) && run_of(name).is_some() && is_listed()) {
+/// Fails if the output file or object `name` would replace a dataset's manifest, or one of its data files.
+pub(crate) fn refuse_dataset_file(name: &str, stores: &Arc<ObjectStores>) -> Result<(), DatasetError> {
+    let is_listed = || matches!(CommittedFiles::new(stores).has(name), Ok(Some(true)));
+    if Path::new(name).ends_with(MANIFEST) || (run_of(name).is_some() && is_listed()) {
         return Err(DatasetError::InvalidOptions {
             message: format!("{name} is part of a dataset, and cannot be replaced alone"),
             hint: Some("name another file, or write to the dataset's directory with --overwrite or --append"),

@@ -34,6 +34,20 @@ impl LocalTable {
         rows_failed: u64,
         out: &mut dyn Write,
     ) -> Result<(), DatasetError> {
+        self.write_rejects_checked(spec, lookups, limits, first_failed, rows_failed, out).map(drop)
+    }
+
+    /// Like [`Self::write_rejects`], and returns a warning if a row of Parquet or Arrow was written without its text.
+    pub fn write_rejects_checked(
+        &self,
+        spec: &JobSpec,
+        lookups: &[Arc<LoadedLookup>],
+        limits: &FormulaLimits,
+        first_failed: Option<u64>,
+        rows_failed: u64,
+        out: &mut dyn Write,
+    ) -> Result<Option<String>, DatasetError> {
+        let mut omission = None;
         out.write_all(&csv_line(HEADER, b',')).map_err(internal)?;
         if let Some(first) = first_failed {
             let program = JobProgram::compile(spec, limits, TierChoice::Auto).map_err(internal)?;
@@ -49,16 +63,20 @@ impl LocalTable {
                     program.run_with(shard.clone(), &input, lookups, &control, &self.memory).map_err(internal)?;
                 let failed: Vec<u64> = output.errors.iter().map(|error| error.row - shard.start).collect();
                 let mut pending = output.errors.iter().zip(spans.locations(&self.schema, &failed)?);
-                if self.schema.format.is_columnar() {
+                if self.schema.format.is_columnar() && !failed.is_empty() {
                     let mut written = Ok(());
                     // A column that the job does not read may be unreadable. The remaining rows then have no text.
-                    let _ = spans.json_rows(&self.schema, shard.clone(), &failed, &self.memory, &mut |text| {
+                    let read = spans.json_rows(&self.schema, shard.clone(), &failed, &self.memory, &mut |text| {
+                        if text.is_empty() {
+                            omission.get_or_insert_with(|| "a row is too long".to_owned());
+                        }
                         if let (Ok(()), Some((error, position))) = (&written, pending.next()) {
                             let position = RowLocation { text: text.to_vec().into(), ..position };
                             written = out.write_all(&csv_line(record(error, position), b','));
                         }
                     });
                     written.map_err(internal)?;
+                    omission = omission.or(read.err().map(|error| error.to_string()));
                 }
                 for (error, position) in pending {
                     out.write_all(&csv_line(record(error, position), b',')).map_err(internal)?;
@@ -69,7 +87,8 @@ impl LocalTable {
                 return Err(internal(format_args!("{rows_failed} did, and now {found} do; has the table changed?")));
             }
         }
-        out.flush().map_err(internal)
+        out.flush().map_err(internal)?;
+        Ok(omission.map(|reason| format!("the rejects lack the cells of some failed rows: {reason}")))
     }
 }
 

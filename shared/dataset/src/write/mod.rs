@@ -27,6 +27,7 @@ pub use repeat::{RunOrigin, TableOrigin};
 use crate::dir::layout::{PRIVATE_DIR, absolute, staged_path};
 use crate::dir::{DatasetDir, DatasetRun, Manifest, Selection, new_run_id};
 use crate::error::DatasetError;
+use crate::output_file::refuse_dataset_file;
 use crate::read::DatasetVersion;
 use empty::UntypedColumns;
 use quipu_calc::ReduceError;
@@ -144,7 +145,6 @@ impl OutputTarget {
                 hint: Some("write to s3://, gs:// or az://"),
             });
         }
-        crate::output_file::refuse_dataset_file(location)?;
         let location: &str = if options.direct && !is_url(location) {
             // Make the path absolute, because workers have a different working directory.
             &plain_directory(location).map_err(|error| DatasetError::write(location, error))?
@@ -227,6 +227,7 @@ impl OutputTarget {
     /// Uploads `bytes` as one object, which becomes visible when the returned value is committed. This method blocks.
     pub fn stage_object(self, bytes: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         let url = self.location;
+        refuse_dataset_file(&url, &self.stores)?;
         let staged = self.stores.stage(&url, bytes).map_err(|error| DatasetError::write(&url, error))?;
         Ok(PendingCommit::new(move || {
             staged.finish().map(|()| None).map_err(|error| DatasetError::object(&url, error))
