@@ -275,9 +275,11 @@ impl DatasetDir {
     /// Opens the file at `path`, relative to `root`. Returns `None` if the file is missing or may not be read, and for
     /// a path that no run could have written, because paths come from the manifest, which is untrusted.
     pub(crate) fn open_run_file(&self, path: &str) -> io::Result<Option<Box<dyn Read>>> {
-        if !is_run_path(path) {
-            return Ok(None);
-        }
+        if is_run_path(path) { self.open_file(path) } else { Ok(None) }
+    }
+
+    /// Like [`Self::open_run_file`], for a path from a listing.
+    pub(crate) fn open_file(&self, path: &str) -> io::Result<Option<Box<dyn Read>>> {
         if is_url(&self.root) {
             return match self.stores.download(&self.at(path)) {
                 Ok(object) => Ok(Some(Box::new(object))),

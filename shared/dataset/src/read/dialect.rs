@@ -148,6 +148,27 @@ impl Compression {
     }
 }
 
+fn decompress<'a>(source: impl Read + Send + 'a) -> io::Result<(Option<Compression>, Box<dyn Read + Send + 'a>)> {
+    let (head, source) = with_head(source)?;
+    let compression = Compression::detect(&head);
+    let unpacked: Box<dyn Read + Send + 'a> = match compression {
+        Some(Compression::Gzip) => Box::new(MultiGzDecoder::new(source)),
+        Some(Compression::Zstandard) => Box::new(ZstdFrames::new(source)),
+        Some(Compression::Bzip2) => Box::new(MultiBzDecoder::new(source)),
+        Some(Compression::Xz) => Box::new(XzReader::new_mem_limit(source, true, XZ_MEMORY_KIB)),
+        None => Box::new(source),
+    };
+    Ok((compression, unpacked))
+}
+
+/// Returns the first bytes of `source` after decompression. It reads no more than one block of any codec needs.
+pub(crate) fn decompressed_head(source: impl Read) -> io::Result<Vec<u8>> {
+    let mut start = Vec::new();
+    source.take(1 << 20).read_to_end(&mut start)?;
+    let (head, _) = with_head(decompress(&start[..])?.1)?;
+    Ok(head)
+}
+
 /// Reads the first bytes of `source`. Returns them with a reader that yields the whole input, including those bytes.
 fn with_head(mut source: impl Read) -> io::Result<(Vec<u8>, impl BufRead)> {
     let mut head = Vec::new();
@@ -307,15 +328,7 @@ impl Dialect {
         source: impl Read + Send + 'a,
         facts: &FileFacts<'_>,
     ) -> io::Result<(MadeCopy, WriteCopy<'a>)> {
-        let (head, source) = with_head(source)?;
-        let compression = Compression::detect(&head);
-        let unpacked: Box<dyn Read + Send + 'a> = match compression {
-            Some(Compression::Gzip) => Box::new(MultiGzDecoder::new(source)),
-            Some(Compression::Zstandard) => Box::new(ZstdFrames::new(source)),
-            Some(Compression::Bzip2) => Box::new(MultiBzDecoder::new(source)),
-            Some(Compression::Xz) => Box::new(XzReader::new_mem_limit(source, true, XZ_MEMORY_KIB)),
-            None => Box::new(source),
-        };
+        let (compression, unpacked) = decompress(source)?;
         let mut notes =
             Vec::from_iter(compression.map(|kind| format!("it is compressed with {kind:?}").to_lowercase()));
         let guessed = Guessed::default();

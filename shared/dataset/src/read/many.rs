@@ -1,8 +1,9 @@
 //! Combines files into one table: turns partitions into columns, prunes files, and unifies their schemas.
 
 use super::find::{FoundTable, find, too_many_files};
+use super::format::format_of_name;
 use super::guesses::title_warning;
-use super::part::{PartReader, ReadyPart, format_of_extension};
+use super::part::{PartReader, ReadyPart};
 use super::pattern::{FileOrigin, FoundFile};
 use super::versions::DatasetVersion;
 use super::written::{keep_misread_as_text, respell_partition, restore_types};
@@ -517,9 +518,7 @@ fn folded_names(part: &Inferred) -> BTreeSet<String> {
 /// extension.
 fn drop_other_texts(parts: &mut Vec<InferredPart>, named: &[PathBuf]) -> Option<TableWarning> {
     let is_table = |(ready, inferred): &InferredPart| {
-        let name = || ready.part.name.rsplit('/').next().unwrap_or_default().to_lowercase();
-        let is_known = |extension| format_of_extension(extension).is_some() || ["xlsx", "ods"].contains(&extension);
-        inferred.schema.format != TableFormat::Csv || name().split('.').skip(1).any(is_known)
+        inferred.schema.format != TableFormat::Csv || format_of_name(&ready.part.name).is_some()
     };
     if parts.iter().all(is_table) {
         return None;

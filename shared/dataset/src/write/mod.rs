@@ -7,6 +7,7 @@ mod direct;
 mod drift;
 mod empty;
 mod enums;
+mod foreign;
 mod late;
 mod notation;
 mod overlap;
@@ -255,6 +256,12 @@ impl OutputTarget {
     }
 }
 
+/// Returns the formula type of each output column, if the job has a [`typed_program`].
+fn output_types(program: Option<&JobProgram>) -> BTreeMap<String, String> {
+    let header = program.and_then(|program| empty_results(program).ok());
+    header.and_then(|header| column_types(&header).ok()).unwrap_or_default()
+}
+
 /// What the check of a run's directory has found. Only the `suspect` warnings are errors in strict mode.
 #[derive(Default)]
 struct RunWarnings {
@@ -417,8 +424,7 @@ impl DatasetWriter {
     /// Returns the formula type of each output column of the [`typed_program`]. Groups that are written as text
     /// have types only for their partition columns, and readers infer the others.
     fn planned_types(&self, program: Option<&JobProgram>) -> BTreeMap<String, String> {
-        let header = program.and_then(|program| empty_results(program).ok());
-        let mut types = header.and_then(|header| column_types(&header).ok()).unwrap_or_default();
+        let mut types = output_types(program);
         if self.spec.reduces() && self.spec.format != RowFormat::Parquet {
             types.retain(|name, _| self.is_partition(name));
         }

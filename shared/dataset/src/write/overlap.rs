@@ -1,14 +1,16 @@
 //! Finds overlaps: existing rows that readers would get together with a run's rows. They come from a dataset above or
 //! below the run's directory, or from another program's files.
 
+use super::foreign::ForeignFormats;
 use super::{DatasetWriter, RunWarnings};
 use crate::dir::layout::{MANIFEST, is_final_path, is_hidden, partition_key};
 use crate::dir::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
-use crate::read::format_of_extension;
+use crate::read::format_of_name;
 use quipu_calc::table::dataset::in_parallel;
 use quipu_node::objects::is_url;
 use quipu_spec::dataset::{CommitMode, directory_of};
+use quipu_spec::job::{RowFormat, TableFormat};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -36,9 +38,8 @@ struct Overlap {
 /// Returns whether `name` looks like the name of a table file. Some names without an extension count too, because Hive
 /// writes its files without extensions.
 fn is_table(name: &str) -> bool {
-    let is_known = |extension| format_of_extension(extension).is_some() || ["xlsx", "ods"].contains(&extension);
     if name.contains('.') {
-        name.to_lowercase().split('.').skip(1).any(is_known)
+        format_of_name(name).is_some()
     } else {
         name.starts_with("part-") || name.starts_with(|first: char| first.is_ascii_digit())
     }
@@ -169,7 +170,12 @@ impl DatasetWriter {
         let strays = StrayFiles::new(&manifest);
         let nested = files.iter().filter_map(|file| file.path.strip_suffix(MANIFEST)).filter(|root| !root.is_empty());
         let (nested, replaces) = (Vec::from_iter(nested), self.replaces());
-        let own_extension = format!("{:?}", self.splitter.format).to_lowercase();
+        let own_format = match self.splitter.format {
+            RowFormat::Parquet => TableFormat::Parquet,
+            RowFormat::Ndjson => TableFormat::Ndjson,
+            _ => TableFormat::Csv,
+        };
+        let mut formats = ForeignFormats::new(self);
         let classify = |file: &StoredFile| {
             let name = &file.path[directory_of(&file.path).len()..];
             let stray = strays.classify(&file.path);
@@ -179,10 +185,13 @@ impl DatasetWriter {
                 Some(StrayFile::Replaced) => true,
                 Some(StrayFile::Unknown) => file.run() == Some(&self.run.id),
             };
-            if is_known || file.bytes == 0 || file.path.ends_with(MANIFEST) || !is_table(name) {
+            if is_known || file.bytes == 0 || file.path.ends_with(MANIFEST) {
                 return None;
             }
-            let has_own_format = name.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case(&own_extension));
+            let has_own_format = match formats.format(&file.path) {
+                None if !is_table(name) => return None,
+                format => format == Some(own_format),
+            };
             let severity = match self.mode {
                 _ if has_own_format && replaces(&file.path) => Severity::Error,
                 CommitMode::Create if has_own_format => Severity::Suspect,
@@ -215,7 +224,9 @@ impl DatasetWriter {
                 },
             })
         };
-        let found = files.iter().filter_map(classify);
+        // Only a few files are opened, so begin with those that could make the run fail.
+        let (replaced, kept): (Vec<_>, Vec<_>) = files.iter().partition(|file| replaces(&file.path));
+        let found = replaced.into_iter().chain(kept).filter_map(classify);
         Ok(found.min_by(|one, other| other.severity.cmp(&one.severity).then_with(|| one.message.cmp(&other.message))))
     }
 }
