@@ -342,7 +342,7 @@ impl Cells<'_> {
     fn viewed_texts(&self, values: &mut Texts, faults: &mut Faults) {
         let texts = self.array.as_string_view();
         // An inline view is its length in four bytes, its string and zeros, all of which is valid UTF-8.
-        let Some(Ok(text)) = are_inline(texts).then(|| std::str::from_utf8(texts.views().inner())) else {
+        let Some(Ok(text)) = are_inline(texts).then(|| simdutf8::basic::from_utf8(texts.views().inner())) else {
             return self.texts(values, faults, |row| texts.value(row));
         };
         let span = |(row, view): (usize, &u128)| {
@@ -368,7 +368,7 @@ impl Cells<'_> {
         let spans = Vec::from_iter(offsets.iter().map(relative).zip(offsets[1..].iter().map(relative)));
         let all_fit = last - first <= STRING_CELL_BYTES_MAX
             || spans.iter().all(|(start, end)| end - start <= STRING_CELL_BYTES_MAX);
-        match std::str::from_utf8(&texts.value_data()[first..last]) {
+        match simdutf8::basic::from_utf8(&texts.value_data()[first..last]) {
             Ok(text) if all_fit => self.spanned_texts(values, text, spans),
             _ => self.texts(values, faults, |row| texts.value(row)),
         }

@@ -165,14 +165,14 @@ pub(super) fn append_texts(
     // begins after such a byte, but the prefix that follows it may be that of a long string outside `spans`.
     if length_bits < 0x80
         && 2 * (total + 4 * spans.len()) >= bytes.len()
-        && let Ok(all) = std::str::from_utf8(bytes)
+        && let Ok(all) = simdutf8::basic::from_utf8(bytes)
         && spans.iter().all(|(_, end)| all.is_char_boundary(*end))
     {
         list.extend_from_spans(all, spans);
         return Ok(());
     }
     for (index, (start, end)) in spans.iter().enumerate() {
-        let text = std::str::from_utf8(&bytes[*start..*end]).map_err(|_| Damaged)?;
+        let text = simdutf8::basic::from_utf8(&bytes[*start..*end]).map_err(|_| Damaged)?;
         if text.len() > bytes_max {
             too_long(index, text.len());
         }
