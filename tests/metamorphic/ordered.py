@@ -24,6 +24,12 @@ SELECTIONS: list[tuple[str, Callable[[int], bool]]] = [
 ]
 # The number of files, and whether they are uploaded to the cluster.
 LAYOUTS = [(1, False), (5, False), (2, True)]
+# The sort key, the option that it needs, and the type of the column `k`.
+SORT_KEYS = [
+    *[("k", "", stored) for stored in (pa.int64(), pa.date32(), pa.timestamp("ms"), pa.timestamp("ns"))],
+    *[("twice", "--set=twice=2*k", stored) for stored in (pa.int64(), pa.int32())],
+    ("k", "--null-as=k=BEST", pa.int64()),
+]
 # Conditions that read computed columns. `LOW` and `HIGH` stand for ids.
 COMPUTED_CONDITIONS = [
     "--set=twice=2*id --let=more=twice+1 --where=more>2*HIGH",
@@ -75,10 +81,14 @@ def latest_rows(trial: Trial, seed: str) -> None:
     keys = {n: sign * (int(n + jitter * rng.random()) // ties) for n in range(ROWS) if rng.random() < 0.95}
     # An outlier is within the limit, but far from the rows that give the cutoff.
     keys |= {rng.randrange(ROWS // 3, ROWS // 2): far for far in (-2 * ROWS, 2 * ROWS)}
-    table = pa.table({"id": range(ROWS), "k": list(map(keys.get, range(ROWS)))})
     # Only a single file has a cutoff if it is stored in the order of the sort.
     descends, limit = (sign > 0) == (count > 1 or rng.random() < 0.7), rng.choice([20, 200])
-    key, computed = rng.choice([("k", ""), ("k", ""), ("twice", "--set=twice=2*k")])
+    key, computed, stored = SORT_KEYS[number % len(SORT_KEYS)]
+    table = pa.table({"id": range(ROWS), "k": pa.array(list(map(keys.get, range(ROWS))), stored)})
+    if "BEST" in computed:
+        # The statistics do not include this value, which is within the limit far from the first row.
+        best, limit = ROWS * (3 if descends else -3), 2500
+        keys, computed = dict.fromkeys(range(ROWS), best) | keys, computed.replace("BEST", str(best))
     files = files_of(rng, table, count, rng.choice(["parquet", "parquet", "arrow"]))
     rows = rows_of(trial, files, f"{options} {computed} --sort={key}{':desc' * descends} --limit={limit}", on_cluster)
     expected = sorted(filter(keeps, sorted(keys)), key=keys.__getitem__, reverse=descends)[:limit]

@@ -189,6 +189,13 @@ impl ColumnarReader {
         concatenated(parts, self.plan.columns[slot].field.data_type()).map_err(|error| invalid(self.plan.format, error))
     }
 
+    /// Returns a few values from the statistics, such that every non-null value of [`Self::read_output`] lies between
+    /// two of them. It decodes no page.
+    pub fn output_bounds(&self, slot: usize) -> Option<ArrayRef> {
+        let parts = self.scans.iter().map(|scan| scan.bounds(&self.plan, slot)).collect::<Option<_>>()?;
+        concatenated(parts, self.plan.columns[slot].field.data_type()).ok()
+    }
+
     fn block_len(&self) -> usize {
         (self.block_rows.end - self.block_rows.start) as usize
     }

@@ -271,6 +271,14 @@ impl Rows for ColumnarRows<'_> {
         filled_array(array, &self.null_values, self.decoded[column]).map(Some)
     }
 
+    fn output_bounds(&self, column: usize) -> Option<ArrayRef> {
+        // A value that replaces nulls may lie outside the statistics.
+        if self.null_values.iter().any(|value| value.column == self.decoded[column]) {
+            return None;
+        }
+        self.reader.output_bounds(column)
+    }
+
     fn select(&mut self, offsets: Option<&[u32]>) -> Result<bool, StepError> {
         self.selected = self.reader.read_selected(offsets).map_err(|error| at(&self.path, error))?;
         Ok(self.selected.is_some())

@@ -338,6 +338,10 @@ pub(super) trait Rows {
     fn output_array(&mut self, _column: usize) -> Result<Option<ArrayRef>, StepError> {
         Ok(None)
     }
+    /// Returns values that enclose the non-null values of [`Self::output_array`], if statistics provide them.
+    fn output_bounds(&self, _column: usize) -> Option<ArrayRef> {
+        None
+    }
     /// Sets which rows of the last block passed the filter, before rendering. Returns true if `render` expects values
     /// only for those rows, and false if it expects values at the block's original row positions.
     fn select(&mut self, _offsets: Option<&[u32]>) -> Result<bool, StepError> {

@@ -150,12 +150,28 @@ impl<'a> Threshold<'a> {
             return Ok(offsets);
         }
         let output = self.output;
-        let kept = self.passing(output.states(values), &mut |key| key.read(output, rows, (block, values), offsets))?;
+        let kept = if self.is_ruled_out(rows) {
+            Vec::new()
+        } else {
+            self.passing(output.states(values), &mut |key| key.read(output, rows, (block, values), offsets))?
+        };
         if kept.len() == block.len {
             return Ok(offsets);
         }
         self.offsets = narrow((block, values), offsets, &kept);
         Ok(Some(&self.offsets))
+    }
+
+    /// Returns the greatest rank that may be within the limit.
+    fn rank_max(&self) -> f64 {
+        self.bound.as_ref().map_or(self.cutoff, |(_, rank)| rank.min(self.cutoff))
+    }
+
+    /// Returns whether the statistics of the first key show that the last block has no candidate. Nulls rank last.
+    fn is_ruled_out(&self, rows: &dyn Rows) -> bool {
+        let key = &self.keys[0];
+        let bounds = self.output.input_of(key.column).and_then(|input| rows.output_bounds(input));
+        bounds.is_some_and(|bounds| ranks(&bounds, key.descending).iter().all(|rank| *rank > self.rank_max()))
     }
 
     /// Returns the rows of a block that are within the threshold, and tightens the threshold. Calls `read` for the
@@ -167,10 +183,15 @@ impl<'a> Threshold<'a> {
     ) -> Result<Vec<u32>, StepError> {
         let first = read(&self.keys[0])?;
         let ranks = ranks(&first, self.keys[0].descending);
-        if let Some(search) = &mut self.search {
+        let mut rows = self.candidates(&ranks, states);
+        // The search sees only blocks with candidates, so that the output does not depend on statistics.
+        if let Some(search) = &mut self.search
+            && !rows.is_empty()
+        {
             self.cutoff = self.cutoff.min(search.cutoff(&ranks, states));
+            rows.retain(|row| ranks[*row as usize] <= self.cutoff);
         }
-        let rows = UInt32Array::from(self.candidates(&ranks, states));
+        let rows = UInt32Array::from(rows);
         if rows.is_empty() {
             return Ok(Vec::new());
         }
@@ -198,8 +219,7 @@ impl<'a> Threshold<'a> {
     /// Returns the output rows that may pass, judging by their ranks alone.
     fn candidates(&self, ranks: &[f64], states: &[RowState]) -> Vec<u32> {
         const LANES: usize = 64;
-        let (bound, mut rows) =
-            (self.bound.as_ref().map_or(self.cutoff, |(_, rank)| rank.min(self.cutoff)), Vec::new());
+        let (bound, mut rows) = (self.rank_max(), Vec::new());
         for (chunk, first) in ranks.chunks(LANES).zip((0..).step_by(LANES)) {
             // Unlike `any`, this loop is vectorised.
             if chunk.iter().filter(|rank| **rank <= bound).count() > 0 {

@@ -7,6 +7,7 @@ use arrow_array::builder::StringViewBuilder;
 use arrow_array::{Array, ArrayRef, BooleanArray, Int8Array, StringViewArray, UInt32Array, make_array};
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow_schema::{ArrowError, DataType};
+use parquet::file::statistics::Statistics;
 use quipu_pages::{DecodedCells, Storage};
 use quipu_spec::block::{Column, TextList, Texts};
 use quipu_spec::job::{ColumnType, TableFormat};
@@ -66,6 +67,25 @@ impl OutputColumn {
         self.array(rows, nulls).map_err(|error| invalid(TableFormat::Parquet, error))
     }
 
+    /// Returns the minimum and the maximum of each row group that overlaps `rows`, if the column has the type `ty`,
+    /// stores signed integers, and has statistics.
+    pub(crate) fn bounds(&self, rows: &Range<u64>, ty: &DataType) -> Option<ArrayRef> {
+        let DirectColumn { file, leaf, stored, .. } = &self.pages;
+        if stored != ty || !(ty.is_signed_integer() || ty.is_temporal() || ty.is_decimal()) {
+            return None;
+        }
+        let mut ints = Vec::new();
+        for group in file.groups_of(rows) {
+            let ends = match file.footer.statistics(group, *leaf)? {
+                Statistics::Int32(own) => [*own.min_opt()?, *own.max_opt()?].map(i64::from),
+                Statistics::Int64(own) => [*own.min_opt()?, *own.max_opt()?],
+                _ => return None,
+            };
+            ints.extend(ends.is_sorted().then_some(ends)?);
+        }
+        primitive_array(ty, ints.len(), with_width(&mut ints, ty), None).ok()
+    }
+
     fn array(&mut self, rows: &Range<u64>, nulls: Option<NullBuffer>) -> Result<ArrayRef, ArrowError> {
         let ty = &self.pages.stored;
         let values = match &mut self.values {
@@ -89,9 +109,18 @@ impl OutputColumn {
             Column::Int(ints) => with_width(ints, ty),
             _ => unreachable!("the column has one of four types"),
         };
-        let data = Int8Array::new_null(0).into_data().into_builder().data_type(ty.clone());
-        data.len(self.nulls.len()).buffers(vec![values]).nulls(nulls).build().map(make_array)
+        primitive_array(ty, self.nulls.len(), values, nulls)
     }
+}
+
+fn primitive_array(
+    ty: &DataType,
+    len: usize,
+    values: Buffer,
+    nulls: Option<NullBuffer>,
+) -> Result<ArrayRef, ArrowError> {
+    let data = Int8Array::new_null(0).into_data().into_builder().data_type(ty.clone());
+    data.len(len).buffers(vec![values]).nulls(nulls).build().map(make_array)
 }
 
 /// Returns whether copying `texts`, the strings selected from `rows`, costs less than converting their dictionary. It

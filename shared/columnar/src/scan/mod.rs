@@ -221,6 +221,12 @@ impl FileScan {
         Ok(())
     }
 
+    /// Returns values that enclose those of a deferred slot in the segment, if the statistics have them.
+    pub(super) fn bounds(&self, plan: &ScanPlan, slot: usize) -> Option<ArrayRef> {
+        let ArraySource::Deferred(pages) = &self.sources.arrays[slot] else { return None };
+        pages.bounds(&self.segment, plan.columns[slot].field.data_type())
+    }
+
     /// Returns a slot's array for the segment's rows, and keeps it, because a page decoder cannot read rows again.
     pub(super) fn keep_array(&mut self, plan: &ScanPlan, slot: usize) -> Result<ArrayRef, TableError> {
         let array = self.read_array(plan, slot, None)?;

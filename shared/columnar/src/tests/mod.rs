@@ -1,5 +1,6 @@
 //! Tests on files from other writers, both intact and corrupt.
 
+mod bounds;
 mod charges;
 mod datasets;
 mod footers;
