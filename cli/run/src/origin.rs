@@ -40,7 +40,8 @@ pub(crate) fn is_input(path: &Path, tables: &JobTables) -> bool {
 pub(crate) fn is_part(path: &Path, table: &OpenDataset) -> bool {
     let mut names = table.parts().iter().map(|part| Path::new(&part.name));
     if is_url(&path.to_string_lossy()) {
-        return names.any(|name| name == path);
+        // Several schemes, such as `s3` and `s3a`, name the same store.
+        return names.any(|name| is_url(&name.to_string_lossy()) && name.iter().skip(1).eq(path.iter().skip(1)));
     }
     path.is_file() && names.any(|name| name.canonicalize().is_ok_and(|own| own == path))
 }

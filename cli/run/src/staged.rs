@@ -4,11 +4,13 @@
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
+use crate::signals::blocking;
 use crate::{Session, runner};
 use quipu_calc::estimates::may_estimate;
 use quipu_calc::table::columnar::Codec;
 use quipu_dataset::{
     DatasetError, OutputFile, OutputTarget, PendingCommit, RunOrigin, SchemaCheck, WriteOptions, is_dir,
+    output_file_warning,
 };
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
@@ -211,6 +213,9 @@ impl StagedOutput {
         let (mut results, pipe) = io::pipe().map_err(|error| Failure::write(&error, &location))?;
         let out = Destination::File(OutputFile::from_pipe(pipe, location.into()));
         if !self.takes_results() {
+            let url = location.to_owned();
+            let warning = blocking(&session.signals, move || Ok(output_file_warning(&url))).await?;
+            warning.iter().for_each(|text| session.ui.warn(text));
             let thread = spawn_blocking(move || self.0.stage_object(&mut results));
             return Ok(Some((out, Staging { thread, schema_check: None })));
         }

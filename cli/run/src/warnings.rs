@@ -161,7 +161,7 @@ pub(crate) fn warn_of_columns(session: &Session, spec: &JobSpec, keeps_types: bo
 
 /// Warns if the output is a local file inside a dataset.
 pub(crate) fn warn_of_output_file(ui: &Terminal, file: Option<&Path>) {
-    if let Some(warning) = file.and_then(Path::to_str).and_then(output_file_warning) {
+    if let Some(warning) = file.and_then(Path::to_str).filter(|path| !is_url(path)).and_then(output_file_warning) {
         ui.warn(&warning);
     }
 }

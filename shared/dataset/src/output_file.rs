@@ -5,7 +5,7 @@ use crate::dir::layout::MANIFEST;
 use crate::error::{DatasetError, is_storage_failure};
 #[cfg(target_os = "linux")]
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use quipu_node::objects::ObjectStores;
+use quipu_node::objects::{ObjectStores, is_url};
 use quipu_spec::dataset::run_of;
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufWriter, IsTerminal, PipeWriter, Write};
@@ -46,6 +46,9 @@ impl OutputFile {
     /// # Errors
     /// If `path` is a directory, is not writable, or belongs to a dataset.
     pub fn create(path: &Path) -> Result<Self, DatasetError> {
+        if is_url(&path.to_string_lossy()) {
+            return Err(DatasetError::options(format!("write {}: this output must be a local file", path.display())));
+        }
         let file = Self::open_file(path).map_err(|error| DatasetError::write(&path.to_string_lossy(), error))?;
         refuse_dataset_file(&file.path.to_string_lossy(), &Arc::default())?;
         Ok(file)

@@ -161,12 +161,16 @@ fn decompress<'a>(source: impl Read + Send + 'a) -> io::Result<(Option<Compressi
     Ok((compression, unpacked))
 }
 
-/// Returns the first bytes of `source` after decompression. It reads no more than one block of any codec needs.
-pub(crate) fn decompressed_head(source: impl Read) -> io::Result<Vec<u8>> {
+/// Returns the first bytes of `source` after decompression, with UTF-16 converted to UTF-8.
+pub(crate) fn decoded_head(source: impl Read) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
+    // This holds the first block of any codec.
     source.take(1 << 20).read_to_end(&mut start)?;
     let (head, _) = with_head(decompress(&start[..])?.1)?;
-    Ok(head)
+    Ok(match Encoding::for_bom(&head).map(|(encoding, _)| encoding).or_else(|| unmarked_utf16(&head)) {
+        Some(encoding) => encoding.decode(&head).0.into_owned().into_bytes(),
+        None => head,
+    })
 }
 
 /// Reads the first bytes of `source`. Returns them with a reader that yields the whole input, including those bytes.

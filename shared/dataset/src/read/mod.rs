@@ -26,7 +26,7 @@ mod statistics;
 mod versions;
 mod written;
 
-pub(crate) use dialect::decompressed_head;
+pub(crate) use dialect::decoded_head;
 pub use dialect::{Dialect, Quote, TextEncoding};
 pub use digest::{listings, try_listings};
 pub use find::names_files;

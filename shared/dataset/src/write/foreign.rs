@@ -1,9 +1,9 @@
 //! Recognises the tables of other programs in a run's directory, as readers of the directory would.
 
 use super::{DatasetWriter, output_types, typed_program};
-use crate::read::{decompressed_head, detect_format, format_of_name};
+use crate::read::{decoded_head, detect_format, format_of_name};
 use quipu_node::objects::is_url;
-use quipu_spec::job::TableFormat;
+use quipu_spec::job::{JobKind, RowFormat, TableFormat};
 use std::cell::OnceCell;
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -13,12 +13,22 @@ use std::path::Path;
 const OPENED_MAX: usize = 32;
 /// The same for one extension, so that many images or logs do not hide a table.
 const OPENED_PER_EXTENSION_MAX: usize = 8;
+/// The number of lines in which a header is looked for, because a title may precede it.
+const HEADER_LINES_MAX: usize = 20;
+
+/// The format of another program's table, compared with that of the run.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ForeignTable {
+    /// It has another format, or is a text that may be a log or metadata.
+    Different,
+    Alike,
+}
 
 pub(super) struct ForeignFormats<'a> {
     writer: &'a DatasetWriter,
     /// The extension of each file that was opened.
     opened: Vec<OsString>,
-    /// The trimmed lowercase names of the run's columns.
+    /// The trimmed lowercase names of the job's input and output columns.
     columns: OnceCell<HashSet<String>>,
 }
 
@@ -27,12 +37,29 @@ impl<'a> ForeignFormats<'a> {
         Self { writer, opened: Vec::new(), columns: OnceCell::new() }
     }
 
-    /// Returns the format of the file at the relative `path`, or `None` if it is not known to be a table.
-    pub(super) fn format(&mut self, path: &str) -> Option<TableFormat> {
-        format_of_name(path).or_else(|| {
-            let head = self.head(path)?;
-            detect_format("", &head).ok().filter(|format| *format != TableFormat::Csv || self.shares_a_column(&head))
-        })
+    /// Classifies the file at the relative `path`. Returns `None` if it is not known to be a table.
+    pub(super) fn classify(&mut self, path: &str) -> Option<ForeignTable> {
+        let named = format_of_name(path);
+        // JSON is as often metadata as it is a table.
+        let head = if named.is_none() || path.ends_with(".json") { self.head(path) } else { None };
+        let Some(head) = head else { return named.map(|format| self.compare(format)) };
+        let text = String::from_utf8_lossy(&head).to_lowercase();
+        let is_json = text.trim_start_matches(['[', ' ', '\t', '\r', '\n']).starts_with('{');
+        match detect_format("", &head).ok()? {
+            format if format.is_columnar() => Some(self.compare(format)),
+            _ if is_json && self.has_known_key(&text) => Some(self.compare(TableFormat::Ndjson)),
+            _ if is_json => Some(ForeignTable::Different),
+            _ => text.lines().take(HEADER_LINES_MAX).filter_map(|line| self.classify_header(line)).max(),
+        }
+    }
+
+    fn compare(&self, format: TableFormat) -> ForeignTable {
+        match (format, self.writer.splitter.format) {
+            (TableFormat::Csv, RowFormat::Csv)
+            | (TableFormat::Ndjson, RowFormat::Ndjson)
+            | (TableFormat::Parquet, RowFormat::Parquet) => ForeignTable::Alike,
+            _ => ForeignTable::Different,
+        }
     }
 
     fn head(&mut self, path: &str) -> Option<Vec<u8>> {
@@ -44,18 +71,40 @@ impl<'a> ForeignFormats<'a> {
             return None;
         }
         self.opened.push(extension.into());
-        decompressed_head(dir.open_file(path).ok()??).ok()
+        decoded_head(dir.open_file(path).ok()??).ok()
     }
 
-    /// Returns whether the first line of a text names a column of the run. Readers skip other texts.
-    fn shares_a_column(&self, head: &[u8]) -> bool {
-        let fold = |name: &str| name.trim_matches(['\u{feff}', '"', ' ']).to_lowercase();
+    fn is_column(&self, name: &str) -> bool {
         let columns = self.columns.get_or_init(|| {
-            let program = typed_program(&self.writer.spec, &self.writer.limits);
-            output_types(program.as_ref()).keys().map(|name| fold(name)).collect()
+            let DatasetWriter { spec, limits, .. } = self.writer;
+            let inputs = if let JobKind::Map { schema, .. } = &spec.kind { &schema.columns[..] } else { &[] };
+            let outputs = output_types(typed_program(spec, limits).as_ref());
+            inputs
+                .iter()
+                .map(|column| &column.name)
+                .chain(outputs.keys())
+                .map(|name| name.trim().to_lowercase())
+                .collect()
         });
-        let text = String::from_utf8_lossy(head);
-        let header = text.trim_start().lines().next().unwrap_or_default();
-        header.split([',', ';', '\t', '|']).any(|name| columns.contains(&fold(name)))
+        columns.contains(name.trim_matches(['"', ' ']))
+    }
+
+    fn has_known_key(&self, json: &str) -> bool {
+        let mut keys = json.split(':').filter_map(|before| before.trim_end().strip_suffix('"')?.rsplit('"').next());
+        keys.any(|key| self.is_column(key))
+    }
+
+    /// Classifies a text by one of its lines. Readers skip a text that has no column in common with the other files.
+    fn classify_header(&self, line: &str) -> Option<ForeignTable> {
+        // A Markdown table may describe the columns.
+        if line.starts_with('|') {
+            return None;
+        }
+        let names = line.split([',', ';', '\t', '|']);
+        match names.clone().filter(|name| self.is_column(name)).count() {
+            0 => None,
+            known if 2 * known > names.count() => Some(self.compare(TableFormat::Csv)),
+            _ => Some(ForeignTable::Different),
+        }
     }
 }

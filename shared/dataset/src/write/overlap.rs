@@ -1,18 +1,17 @@
 //! Finds overlaps: existing rows that readers would get together with a run's rows. They come from a dataset above or
 //! below the run's directory, or from another program's files.
 
-use super::foreign::ForeignFormats;
+use super::foreign::{ForeignFormats, ForeignTable};
 use super::{DatasetWriter, RunWarnings};
 use crate::dir::layout::{MANIFEST, is_final_path, is_hidden, partition_key};
 use crate::dir::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
 use crate::read::format_of_name;
 use quipu_calc::table::dataset::in_parallel;
+use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
 use quipu_spec::dataset::{CommitMode, directory_of};
-use quipu_spec::job::{RowFormat, TableFormat};
 use std::collections::HashSet;
-use std::sync::Arc;
 
 /// The number of ancestor directories whose manifests are requested from an object store concurrently.
 const MANIFESTS_AT_ONCE: usize = 4;
@@ -83,13 +82,20 @@ fn dataset_above(dir: &DatasetDir) -> Result<Option<OuterDataset>, DatasetError>
     visible.chunks(at_once).find_map(|some| in_parallel(some, at_once, read).into_iter().flatten().next()).transpose()
 }
 
-/// Returns a warning if the local output file `path` is inside a dataset, whose readers would then read the file too.
-/// This function blocks.
+/// Returns a warning if the output file or object `path` is inside a dataset, whose readers would then read it too, or
+/// if it has the name of a dataset. This function blocks.
 pub fn output_file_warning(path: &str) -> Option<String> {
+    // The write itself retries, and reports an unavailable store.
+    let dir = DatasetDir::new(path, &LimitsConfig { object_retry_ms: 0, ..LimitsConfig::default() }).ok()?;
+    if is_url(path) && dir.has_manifest().unwrap_or(false) {
+        return Some(format!(
+            "{path} is one object, which hides the dataset in {path}/; to write to that dataset, end the URL with a slash"
+        ));
+    }
     if !is_table(&path[directory_of(path).len()..]) {
         return None;
     }
-    let outer = dataset_above(&DatasetDir::for_user(&format!("{path}/"), &Arc::default())).ok()??;
+    let outer = dataset_above(&dir).ok()??;
     Some(format!(
         "{path} is inside the dataset in {}, whose readers would get its rows too; write to a file outside it, or add \
          the rows to that dataset with --append",
@@ -170,11 +176,6 @@ impl DatasetWriter {
         let strays = StrayFiles::new(&manifest);
         let nested = files.iter().filter_map(|file| file.path.strip_suffix(MANIFEST)).filter(|root| !root.is_empty());
         let (nested, replaces) = (Vec::from_iter(nested), self.replaces());
-        let own_format = match self.splitter.format {
-            RowFormat::Parquet => TableFormat::Parquet,
-            RowFormat::Ndjson => TableFormat::Ndjson,
-            _ => TableFormat::Csv,
-        };
         let mut formats = ForeignFormats::new(self);
         let classify = |file: &StoredFile| {
             let name = &file.path[directory_of(&file.path).len()..];
@@ -188,9 +189,9 @@ impl DatasetWriter {
             if is_known || file.bytes == 0 || file.path.ends_with(MANIFEST) {
                 return None;
             }
-            let has_own_format = match formats.format(&file.path) {
+            let has_own_format = match formats.classify(&file.path) {
                 None if !is_table(name) => return None,
-                format => format == Some(own_format),
+                table => table == Some(ForeignTable::Alike),
             };
             let severity = match self.mode {
                 _ if has_own_format && replaces(&file.path) => Severity::Error,
@@ -220,7 +221,7 @@ impl DatasetWriter {
                     message: format!(
                         "{whole} is not part of the dataset: it is never replaced, and is read with the new rows"
                     ),
-                    hint: "move or remove such files, or write to another directory",
+                    hint: "move or remove such files, begin their names with _, or write to another directory",
                 },
             })
         };
