@@ -21,11 +21,12 @@ one-denied    as together, but one of those uploads gets 403
 slow-commit   the command in $MEANWHILE runs before a write of the manifest arrives
 slow-copy     that command runs after a copy has read its source
 
-The completion of a multipart upload always gets 400.
+The completion of a multipart upload always gets 400. The bucket is both s3://lake/ and gs://lake/.
 
 The file $KEYS lists the objects, and $REQUESTS has a line for each request.
 """
 
+import json
 import os
 import socket
 import struct
@@ -89,13 +90,21 @@ class Store(BaseHTTPRequestHandler):
                 print(status, self.command, self.path, self.body_check(), file=requests)
         self.send_response(status)
         headers = {"Content-Length": str(len(body)), "ETag": etag(self.key()), "Content-Range": content_range}
+        headers["x-goog-generation"] = headers["ETag"]
         for name, value in (headers | {"Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"}).items():
             if value:
                 self.send_header(name, value)
         self.end_headers()
         self.wfile.write(b"" if self.command == "HEAD" else body)
 
+    def translate_google_headers(self) -> None:
+        if source := self.headers["x-goog-copy-source"]:
+            self.headers["x-amz-copy-source"] = source
+        if generation := self.headers["x-goog-if-generation-match"]:
+            self.headers["If-None-Match" if generation == "0" else "If-Match"] = generation
+
     def do_PUT(self) -> None:
+        self.translate_google_headers()
         key, body = self.key(), self.body()
         if self.is_revoked() or (key.endswith(".csv") and strikes("denied")):
             return self.answer(403)
@@ -195,6 +204,9 @@ if __name__ == "__main__":
     threading.Thread(target=server.serve_forever, daemon=True).start()
     settings = {"ENDPOINT": f"http://127.0.0.1:{server.server_port}", "ALLOW_HTTP": "true", "REGION": "us-east-1"}
     settings |= {"ACCESS_KEY_ID": "dummy", "SECRET_ACCESS_KEY": "dummy"}
+    account = {"client_email": "", "private_key": "", "private_key_id": "", "disable_oauth": True}
+    environment |= {"GOOGLE_BASE_URL": settings["ENDPOINT"], "GOOGLE_ALLOW_HTTP": "true"}
+    environment |= {"GOOGLE_SERVICE_ACCOUNT_KEY": json.dumps(account)}
     with tempfile.NamedTemporaryFile() as keys, tempfile.NamedTemporaryFile() as requests:
         environment |= {f"AWS_{name}": value for name, value in settings.items()}
         environment |= {"KEYS": keys.name, "REQUESTS": requests.name}
