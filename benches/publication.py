@@ -7,6 +7,8 @@ import hashlib
 import hmac
 import json
 import os
+import shutil
+import sys
 import time
 import urllib.request
 import uuid
@@ -17,6 +19,8 @@ from xml.etree import ElementTree
 
 # The floor is the best time among these numbers of concurrent requests.
 CONCURRENCIES = [4, 32]
+# The largest job writes about 0.8 GB, which the store holds twice.
+FREE_BYTES_MIN = 2 << 30
 WEB = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 # Uploads a body for a path `/BUCKET/KEY`, and returns the call that makes it visible there.
@@ -91,6 +95,13 @@ def files_of(dataset: str) -> dict[str, int]:
 def delete(paths: Iterable[str]) -> None:
     for path in paths:
         send("DELETE", path)
+
+
+def check_space() -> None:
+    """Exits if the store is nearly full, because the benchmark would then time retries."""
+    directory = os.environ.get("STORE_DIRECTORY")
+    if directory and shutil.disk_usage(directory).free < FREE_BYTES_MIN:
+        sys.exit("the store is nearly full, as SeaweedFS frees deleted objects late; use --job or fewer --turns")
 
 
 def floors(files: dict[str, int]) -> list[float]:

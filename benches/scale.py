@@ -232,6 +232,7 @@ def direct() -> None:
     def turn(job: list[str], sides: dict[str, Cluster]) -> list[float]:
         times = []
         for side, own in sides.items():
+            publication.check_space()
             # `run` empties the directory. In an object store, each binary has its own datasets.
             dataset = f"{args.url}{side}{'' if args.overwrite else time.time_ns()}/" if args.url else f"{OUT}/job/"
             times += run([*job, "-o", dataset, "--overwrite"], own, [])
