@@ -40,6 +40,12 @@ pub(crate) fn detect_format(extension: &str, head: &[u8]) -> Result<TableFormat,
     })
 }
 
+/// Returns whether `head` starts a ZIP archive with the entry names of xlsx, or the media type of ods.
+pub(crate) fn is_spreadsheet(head: &[u8]) -> bool {
+    let has = |mark: &&str| head.windows(mark.len()).any(|part| part == mark.as_bytes());
+    head.starts_with(ZIP) && ["xl/workbook", "xl/worksheets", "opendocument.spreadsheet"].iter().any(has)
+}
+
 /// Returns the format of the last table extension in the file name of `path`. Spreadsheets are read as CSV.
 pub(crate) fn format_of_name(path: &str) -> Option<TableFormat> {
     let (_, extensions) = path.rsplit('/').next()?.split_once('.')?;

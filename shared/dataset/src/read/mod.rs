@@ -31,7 +31,7 @@ pub use dialect::{Dialect, Quote, TextEncoding};
 pub use digest::{listings, try_listings};
 pub use find::names_files;
 pub use format::format_of_extension;
-pub(crate) use format::{detect_format, format_of_name};
+pub(crate) use format::{detect_format, format_of_name, is_spreadsheet};
 pub use local::LocalTable;
 pub use options::{ReadOptions, TableUse, words_of};
 pub use statistics::ColumnStatistics;

@@ -1,7 +1,7 @@
 //! Recognises the tables of other programs in a run's directory, as readers of the directory would.
 
 use super::{DatasetWriter, output_types, typed_program};
-use crate::read::{decoded_head, detect_format, format_of_name};
+use crate::read::{decoded_head, detect_format, format_of_name, is_spreadsheet};
 use quipu_node::objects::is_url;
 use quipu_spec::job::{JobKind, RowFormat, TableFormat};
 use std::cell::OnceCell;
@@ -43,13 +43,17 @@ impl<'a> ForeignFormats<'a> {
         // JSON is as often metadata as it is a table.
         let head = if named.is_none() || path.ends_with(".json") { self.head(path) } else { None };
         let Some(head) = head else { return named.map(|format| self.compare(format)) };
+        if is_spreadsheet(&head) {
+            return Some(self.compare(TableFormat::Csv));
+        }
         let text = String::from_utf8_lossy(&head).to_lowercase();
         let is_json = text.trim_start_matches(['[', ' ', '\t', '\r', '\n']).starts_with('{');
+        let lines = text.split(['\r', '\n']).filter(|line| !line.is_empty());
         match detect_format("", &head).ok()? {
             format if format.is_columnar() => Some(self.compare(format)),
             _ if is_json && self.has_known_key(&text) => Some(self.compare(TableFormat::Ndjson)),
             _ if is_json => Some(ForeignTable::Different),
-            _ => text.lines().take(HEADER_LINES_MAX).filter_map(|line| self.classify_header(line)).max(),
+            _ => lines.take(HEADER_LINES_MAX).filter_map(|line| self.classify_header(line)).max(),
         }
     }
 
