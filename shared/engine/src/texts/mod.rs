@@ -3,6 +3,7 @@
 //! If an operation fails or builds a long string, its row is marked as failed, and the tree-walking evaluator computes
 //! that row again. So this module neither reports errors nor counts fuel exactly.
 
+mod conversions;
 mod entries;
 mod kernels;
 mod memo;
@@ -11,6 +12,7 @@ pub(super) use entries::EntryResults;
 pub(super) use memo::Memo;
 
 use super::lanes::{DecimalLanes, Lanes};
+use conversions::{TextTemplate, number_parser};
 use foldhash::fast::RandomState;
 use quipu_formula::ValueRef;
 use quipu_ir::{BodyCall, Comparison, ExpensiveFunction, RegisterType, TextTest};
@@ -80,6 +82,7 @@ impl<'a> CallArgument<'a> {
         }
     }
 
+    #[inline]
     fn at(self, row: usize) -> ValueRef<'a> {
         match self {
             Self::Text(texts) => ValueRef::String(texts.at(row)),
@@ -264,22 +267,34 @@ fn call_body(function: u16, arguments: &[CallArgument<'_>], rows: &mut CallRows<
         if is_over() { None } else { body.call() }
     };
     match target {
-        Target::Text(out) => rows.texts(out, |row, buffer| {
-            let Scalar::String(text) = value(row)? else { return None };
-            buffer.push_str(&text);
-            Some(())
-        }),
+        Target::Text(out) => {
+            let mut template = TextTemplate::new(function, arguments, rows.limits);
+            rows.texts(out, |row, buffer| {
+                if !template.as_mut().is_some_and(|template| template.write(row, buffer)) {
+                    let Scalar::String(text) = value(row)? else { return None };
+                    buffer.push_str(&text);
+                }
+                Some(())
+            });
+        }
         Target::Decimal(out) => {
             rows.values(out, |row| if let Scalar::Decimal(decimal) = value(row)? { Some(decimal) } else { None });
         }
-        Target::Bits(ty, out) => rows.values(out, |row| match (ty, value(row)?) {
-            (RegisterType::Int, Scalar::Int(int))
-            | (RegisterType::Date, Scalar::Date(int))
-            | (RegisterType::Timestamp, Scalar::Timestamp(int)) => Some(int.cast_unsigned()),
-            (RegisterType::Float, Scalar::Float(float)) => Some(float.to_bits()),
-            (RegisterType::Boolean, Scalar::Boolean(boolean)) => Some(boolean.into()),
-            _ => None,
-        }),
+        Target::Bits(ty, out) => {
+            let parser = number_parser(function, arguments);
+            rows.values(out, |row| parser.as_ref().and_then(|parse| parse(row)).or_else(|| bits_of(ty, &value(row)?)));
+        }
+    }
+}
+
+fn bits_of(ty: RegisterType, value: &Scalar) -> Option<u64> {
+    match (ty, value) {
+        (RegisterType::Int, Scalar::Int(int))
+        | (RegisterType::Date, Scalar::Date(int))
+        | (RegisterType::Timestamp, Scalar::Timestamp(int)) => Some(int.cast_unsigned()),
+        (RegisterType::Float, Scalar::Float(float)) => Some(float.to_bits()),
+        (RegisterType::Boolean, Scalar::Boolean(boolean)) => Some((*boolean).into()),
+        _ => None,
     }
 }
 

@@ -1,0 +1,185 @@
+//! Converts between strings and other values without allocating. A row that this module declines is computed by the
+//! function's body, which defines the result and all errors.
+
+use super::{CallArgument, TextLanes, TextLimits};
+use quipu_formula::{FUNCTIONS, ValueRef};
+use quipu_spec::calendar::{write_date, write_timestamp};
+use std::fmt::Write;
+
+/// The longest string that is parsed here.
+const NUMBER_BYTES_MAX: usize = 32;
+
+/// A call of `str`, or of `format` with a constant pattern whose only placeholder is `{}`.
+pub(super) struct TextTemplate<'a> {
+    start: &'a str,
+    /// Each value, and the literal text after it.
+    parts: Vec<(CallArgument<'a>, &'a str)>,
+    bytes_max: usize,
+    scratch: Vec<u8>,
+}
+
+impl<'a> TextTemplate<'a> {
+    pub(super) fn new(function: u16, arguments: &[CallArgument<'a>], limits: TextLimits<'_>) -> Option<Self> {
+        let (pattern, values) = match (FUNCTIONS[usize::from(function)].name, arguments) {
+            ("str" | "str::from", [_]) => ("{}", arguments),
+            ("format", [CallArgument::Text(TextLanes::All(pattern)), _, ..]) => (*pattern, &arguments[1..]),
+            _ => return None,
+        };
+        let literals = Vec::from_iter(pattern.split("{}"));
+        let is_plain = literals.len() == values.len() + 1 && !literals.iter().any(|text| text.contains(['{', '}']));
+        is_plain.then(|| Self {
+            start: literals[0],
+            parts: values.iter().copied().zip(literals[1..].iter().copied()).collect(),
+            // The body charges at most two units of fuel for a byte.
+            bytes_max: (limits.fuel / 2).min(limits.text_bytes as u64) as usize,
+            scratch: Vec::new(),
+        })
+    }
+
+    /// Appends the string of a row. Appends nothing and returns false if it may exceed a limit.
+    pub(super) fn write(&mut self, row: usize, out: &mut String) -> bool {
+        let start = out.len();
+        push_literal(out, self.start);
+        for (value, literal) in &self.parts {
+            let is_written = push_value(out, value.at(row), &mut self.scratch).is_some();
+            push_literal(out, literal);
+            if !is_written || out.len() - start > self.bytes_max {
+                out.truncate(start);
+                return false;
+            }
+        }
+        true
+    }
+}
+
+/// Saves the call of `memcpy` for an empty string.
+#[inline(always)]
+fn push_literal(out: &mut String, literal: &str) {
+    if !literal.is_empty() {
+        out.push_str(literal);
+    }
+}
+
+#[inline(always)]
+fn push_value(out: &mut String, value: ValueRef<'_>, scratch: &mut Vec<u8>) -> Option<()> {
+    scratch.clear();
+    match value {
+        ValueRef::String(text) => out.push_str(text),
+        ValueRef::Int(int) => out.push_str(itoa::Buffer::new().format(int)),
+        ValueRef::Float(float) => push_float(out, float)?,
+        ValueRef::Boolean(boolean) => out.push_str(if boolean { "true" } else { "false" }),
+        ValueRef::Decimal(decimal) => write!(out, "{decimal}").ok()?,
+        ValueRef::Date(days) => write_date(scratch, days),
+        ValueRef::Timestamp(microseconds) => write_timestamp(scratch, microseconds, 1_000_000, true),
+        ValueRef::Null => return None,
+    }
+    if !scratch.is_empty() {
+        out.push_str(str::from_utf8(scratch).ok()?);
+    }
+    Some(())
+}
+
+/// Appends a float as `Display` does.
+fn push_float(out: &mut String, float: f64) -> Option<()> {
+    // `zmij` writes no exponent in this range.
+    if (1e-4..1e15).contains(&float.abs()) {
+        let mut buffer = zmij::Buffer::new();
+        let text = buffer.format_finite(float);
+        // The two differ if the float lies halfway between two shortest decimals. Those have at least 16 digits, and
+        // the float at most 18, which rules out more than 26 binary places.
+        let scaled = float * f64::from(1 << 26);
+        if text.len() <= 16 || (scaled.abs() < 1e18 && (scaled as i64 as f64).to_bits() != scaled.to_bits()) {
+            out.push_str(text.strip_suffix(".0").unwrap_or(text));
+            return Some(());
+        }
+    }
+    write!(out, "{float}").ok()
+}
+
+/// For a call of `int` or `float` on strings, returns a function from a row to the bits of its result.
+pub(super) fn number_parser<'a>(
+    function: u16,
+    arguments: &[CallArgument<'a>],
+) -> Option<impl Fn(usize) -> Option<u64> + use<'a>> {
+    let (is_int, texts) = match (FUNCTIONS[usize::from(function)].name, arguments) {
+        (name @ ("int" | "float"), [CallArgument::Text(texts)]) => (name == "int", *texts),
+        _ => return None,
+    };
+    Some(move |row| match texts.at(row) {
+        text if text.len() > NUMBER_BYTES_MAX => None,
+        text if is_int => text.parse().ok().map(i64::cast_unsigned),
+        text => text.parse().ok().filter(|float: &f64| !float.is_nan()).map(f64::to_bits),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lanes::{DecimalLanes, Lanes};
+    use quipu_formula::function_index;
+    use quipu_ir::{BodyCall, RegisterType};
+    use quipu_spec::decimal::Decimal;
+    use quipu_spec::job::Scalar;
+
+    fn text(text: &str) -> CallArgument<'_> {
+        CallArgument::Text(TextLanes::All(text))
+    }
+
+    fn by_body(function: u16, arguments: &[CallArgument<'_>], (fuel, bytes): (u64, usize)) -> Option<Scalar> {
+        let mut body = BodyCall::new(function, arguments.len(), fuel, bytes);
+        arguments.iter().enumerate().for_each(|(index, argument)| body.set(index, argument.at(0)));
+        body.call()
+    }
+
+    #[test]
+    fn floats_have_the_text_of_display() {
+        for (exponent, zeros) in (1000..1085_u64).flat_map(|exponent| (0..=52).map(move |zeros| (exponent, zeros))) {
+            for draw in 0..40 {
+                let random = (draw + 40 * exponent).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                let float = f64::from_bits(random << 63 | exponent << 52 | random >> 12 >> zeros << zeros);
+                let mut out = String::new();
+                push_float(&mut out, float);
+                assert_eq!(out, float.to_string());
+            }
+        }
+    }
+
+    #[test]
+    fn templates_agree_with_the_bodies_under_any_limit() {
+        use RegisterType::{Boolean, Date, Float, Int, Timestamp};
+        let ints = [0, 1, -1, 4_000_000].map(i64::cast_unsigned);
+        let bits = [Int, Boolean, Date, Timestamp].into_iter().flat_map(|ty| ints.map(|int| (ty, int)));
+        let bits = bits.chain([-0.0, 3.0, 0.1, 1e21, f64::NAN, f64::INFINITY].map(|float| (Float, float.to_bits())));
+        let others = [text("é{}"), CallArgument::Decimal(DecimalLanes::All(Decimal::parse(b"-1.50").unwrap()))];
+        for value in bits.map(|(ty, bits)| CallArgument::Bits(ty, Lanes::All(bits))).chain(others) {
+            let patterns = [("{}{}", true), ("<{}, {}>", true), ("{{}}{}", false), ("{}{}{}", false), ("{}{}}", false)];
+            let calls = patterns.map(|(pattern, is_plain)| ("format", vec![text(pattern), value, value], is_plain));
+            for (name, arguments, is_plain) in calls.into_iter().chain([("str", vec![value], true)]) {
+                let function = function_index(name).unwrap() as u16;
+                for (fuel, text_bytes) in (0..=120).flat_map(|limit| [(limit as u64, 120), (120, limit)]) {
+                    let limits = TextLimits { fuel, text_bytes, block_bytes: usize::MAX, control: None };
+                    let mut out = String::new();
+                    if TextTemplate::new(function, &arguments, limits).is_some_and(|mut own| own.write(0, &mut out)) {
+                        assert_eq!(Some(Scalar::String(out)), by_body(function, &arguments, (fuel, text_bytes)));
+                    } else {
+                        assert!(out.is_empty() && (!is_plain || fuel < 120 || text_bytes < 120));
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn parsed_numbers_agree_with_the_bodies() {
+        for function in ["int", "float"].map(|name| function_index(name).unwrap() as u16) {
+            for number in ["7", "+007", "-0", "1.5e3", "9223372036854775808", "-inf", "-nan", "", "1,5"] {
+                let expected = match by_body(function, &[text(number)], (0, 0)) {
+                    Some(Scalar::Int(int)) => Some(int.cast_unsigned()),
+                    Some(Scalar::Float(float)) if !float.is_nan() => Some(float.to_bits()),
+                    _ => None,
+                };
+                assert_eq!(number_parser(function, &[text(number)]).unwrap()(0), expected, "{number}");
+            }
+        }
+    }
+}
