@@ -7,7 +7,7 @@ use arrow_array::{
     Array, ArrayRef, BinaryArray, FixedSizeListArray, GenericStringArray, LargeBinaryArray, LargeListArray, ListArray,
     MapArray, OffsetSizeTrait, StructArray,
 };
-use arrow_buffer::{NullBuffer, OffsetBuffer};
+use arrow_buffer::{BooleanBufferBuilder, NullBuffer, OffsetBuffer};
 use arrow_schema::{ArrowError, DataType};
 use std::sync::Arc;
 
@@ -22,7 +22,11 @@ fn copied_texts<O: OffsetSizeTrait>(array: &ArrayRef) -> Result<ArrayRef, ArrowE
         return Ok(Arc::new(copy.finish()));
     }
     // The bitmap is copied, because that of a slice holds bits of other rows.
-    let nulls = texts.nulls().filter(|nulls| nulls.null_count() > 0).map(NullBuffer::from_iter);
+    let nulls = texts.nulls().filter(|nulls| nulls.null_count() > 0).map(|nulls| {
+        let mut copy = BooleanBufferBuilder::new(nulls.len());
+        copy.append_buffer(nulls.inner());
+        NullBuffer::new(copy.finish())
+    });
     let mut bytes = vec![0; total + INLINE];
     let mut offsets = vec![O::usize_as(0); texts.len() + 1];
     let mut end = 0;

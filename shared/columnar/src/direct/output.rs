@@ -3,8 +3,10 @@
 
 use super::DirectColumn;
 use crate::guard::invalid;
-use arrow_array::builder::StringViewBuilder;
-use arrow_array::{Array, ArrayRef, BooleanArray, Int8Array, StringViewArray, UInt32Array, make_array};
+use arrow_array::builder::{GenericStringBuilder, StringViewBuilder};
+use arrow_array::{
+    Array, ArrayRef, BooleanArray, Int8Array, OffsetSizeTrait, StringViewArray, UInt32Array, make_array,
+};
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow_schema::{ArrowError, DataType};
 use parquet::file::statistics::Statistics;
@@ -50,8 +52,13 @@ impl OutputColumn {
     }
 
     /// Returns the cells of `rows`, or only the cells at `offsets` within `rows`. Successive calls must request
-    /// ascending rows.
-    pub(crate) fn read(&mut self, rows: &Range<u64>, offsets: Option<&[u32]>) -> Result<ArrayRef, TableError> {
+    /// ascending rows. Strings are views, or have the type `wanted` if that saves the caller a copy.
+    pub(crate) fn read(
+        &mut self,
+        rows: &Range<u64>,
+        offsets: Option<&[u32]>,
+        wanted: Option<&DataType>,
+    ) -> Result<ArrayRef, TableError> {
         self.values.reset(match self.pages.storage {
             Storage::Text => ColumnType::String,
             Storage::Double => ColumnType::Float,
@@ -64,7 +71,17 @@ impl OutputColumn {
         // A dictionary that the page decoder has dropped is no longer charged.
         self.dictionary.take_if(|(known, _)| Arc::strong_count(known) == 1);
         let nulls = out.spread().then(|| NullBuffer::new(!&packed(&self.nulls)));
-        self.array(rows, nulls).map_err(|error| invalid(TableFormat::Parquet, error))
+        match (&self.values, wanted) {
+            (Column::String(Texts::Plain(list)), Some(DataType::Utf8))
+                if i32::try_from(list.parts().0.len()).is_ok() =>
+            {
+                Ok(string_array::<i32>(list, &self.nulls))
+            }
+            (Column::String(Texts::Plain(list)), Some(DataType::LargeUtf8)) => {
+                Ok(string_array::<i64>(list, &self.nulls))
+            }
+            _ => self.array(rows, nulls).map_err(|error| invalid(TableFormat::Parquet, error)),
+        }
     }
 
     /// Returns the minimum and the maximum of each row group that overlaps `rows`, if the column has the type `ty`,
@@ -138,7 +155,12 @@ fn is_sparse(pages: &DirectColumn, rows: &Range<u64>, texts: &Texts) -> bool {
 }
 
 fn packed(flags: &[bool]) -> BooleanBuffer {
-    BooleanBuffer::collect_bool(flags.len(), |row| flags[row])
+    // The product gathers the lowest bit of each byte in its highest byte.
+    let pack =
+        |flags: &[bool; 8]| (u64::from_le_bytes(flags.map(u8::from)).wrapping_mul(0x0102_0408_1020_4080) >> 56) as u8;
+    let (whole, rest) = flags.as_chunks();
+    let last = (!rest.is_empty()).then(|| pack(&std::array::from_fn(|row| rest.get(row) == Some(&true))));
+    BooleanBuffer::new(Buffer::from_slice_ref(Vec::from_iter(whole.iter().map(pack).chain(last))), 0, flags.len())
 }
 
 /// Builds an array of strings that take at most `bytes`. `nulls` may be empty if no row is null.
@@ -149,6 +171,16 @@ fn text_array<'t>(texts: impl ExactSizeIterator<Item = &'t str>, bytes: usize, n
         if nulls.get(row) == Some(&true) { array.append_null() } else { array.append_value(text) }
     }
     array.finish()
+}
+
+/// Builds an array with offsets instead of views. `nulls` has a flag for every row.
+fn string_array<O: OffsetSizeTrait>(texts: &TextList, nulls: &[bool]) -> ArrayRef {
+    let bytes = texts.parts().1.iter().map(|(start, end)| end - start).sum();
+    let mut array = GenericStringBuilder::<O>::with_capacity(texts.len(), bytes);
+    for (text, is_null) in texts.iter().zip(nulls) {
+        if *is_null { array.append_null() } else { array.append_value(text) }
+    }
+    Arc::new(array.finish())
 }
 
 /// Converts stored integers to the width of `ty`.

@@ -155,7 +155,7 @@ impl FileScan {
                     Some(array.cloned().ok_or_else(|| invalid(plan.format, "it misses a column"))?)
                 }
                 (ArraySource::Pages(pages), _) => {
-                    let array = pages.read(&rows, None)?;
+                    let array = pages.read(&rows, None, None)?;
                     plan.memory.grow(&mut self.decoded_charge, array.get_buffer_memory_size() as u64)?;
                     Some(array)
                 }
@@ -254,7 +254,13 @@ impl FileScan {
                 Ok(repeated(value, ty, len))
             }
             (None, ArraySource::Deferred(pages), _) => {
-                let read = pages.read(&self.segment, offsets).and_then(|array| {
+                let wanted = match self.origins[slot] {
+                    ColumnOrigin::Stored(stored) if plan.decode.is_typed() && plan.columns[slot].is_output => {
+                        Some(self.types.field(stored).data_type())
+                    }
+                    _ => None,
+                };
+                let read = pages.read(&self.segment, offsets, wanted).and_then(|array| {
                     plan.memory.grow(&mut self.copies, array.get_buffer_memory_size() as u64)?;
                     self.in_table_type(plan, slot, array)
                 });
