@@ -30,6 +30,17 @@ SORT_KEYS = [
     *[("twice", "--set=twice=2*k", stored) for stored in (pa.int64(), pa.int32())],
     ("k", "--null-as=k=BEST", pa.int64()),
 ]
+# Types of sort keys with many equal ranks, each with an increasing function from a small number to its value.
+TIED_KEYS: list[tuple[pa.DataType, Callable[[int], object]]] = [
+    (pa.string(), "https://example.org/{:03}".format),
+    (pa.int8(), lambda n: n - 100),
+    (pa.dictionary(pa.int32(), pa.string()), "category {:03}".format),
+    (pa.bool_(), lambda n: n > 0),
+    (pa.large_string(), lambda n: "a" * n),
+    (pa.int64(), lambda n: 2**60 + n),
+    (pa.uint32(), lambda n: 2**31 + n - 1),
+    (pa.float64(), lambda n: n / 4),
+]
 # Conditions that read computed columns. `LOW` and `HIGH` stand for ids.
 COMPUTED_CONDITIONS = [
     "--set=twice=2*id --let=more=twice+1 --where=more>2*HIGH",
@@ -96,6 +107,23 @@ def latest_rows(trial: Trial, seed: str) -> None:
     require(ids == expected, f"the ids are {ids} in place of {expected}")
 
 
+def tied_rows(trial: Trial, seed: str) -> None:
+    """A limited sort by several keys with repeated values and nulls gives the first rows of a stable sort."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    columns, keys, expected = {"id": pa.array(range(ROWS))}, [], list(range(ROWS))
+    last_to_first = [*rng.sample(TIED_KEYS, 2), TIED_KEYS[number % len(TIED_KEYS)]]
+    for name, (stored, value) in zip("cba", last_to_first, strict=True):
+        distinct, nulls, descends = rng.choice([3, 20, 200]), rng.choice([0, 0.1, 0.999]), rng.random() < 0.5
+        cells = {n: value(rng.randrange(distinct)) for n in range(ROWS) if rng.random() >= nulls}
+        columns[name], keys = pa.array(list(map(cells.get, range(ROWS))), stored), [name + ":desc" * descends, *keys]
+        present = sorted((n for n in expected if n in cells), key=cells.__getitem__, reverse=descends)
+        expected = present + [n for n in expected if n not in cells]
+    (count, on_cluster), limit = rng.choice(LAYOUTS), rng.choice([5, 300])
+    files = files_of(rng, pa.table(columns), count, rng.choice(["parquet", "parquet", "arrow"]))
+    ids = [row["id"] for row in rows_of(trial, files, f"--sort={','.join(keys)} --limit={limit}", on_cluster)]
+    require(ids == expected[:limit], f"the ids are {ids} in place of {expected[:limit]}")
+
+
 def nested_pruning(trial: Trial, seed: str) -> None:
     """A filter that rules out row groups leaves the nested cells of the other rows unchanged."""
     rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
@@ -137,6 +165,7 @@ def computed_pruning(trial: Trial, seed: str) -> None:
 
 CHECKS = {
     latest_rows: len(SELECTIONS) * len(LAYOUTS),
+    tied_rows: len(TIED_KEYS),
     nested_pruning: 4,
     computed_pruning: len(COMPUTED_CONDITIONS),
 }

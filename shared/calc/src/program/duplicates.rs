@@ -7,8 +7,9 @@
 //! represents them.
 
 use super::JobProgram;
+use super::ranks::ranks;
 use super::run::Rows;
-use super::threshold::{ranks, stored_array};
+use super::threshold::stored_array;
 use super::windows::{WindowFunction, WindowPass};
 use crate::error::StepError;
 use arrow_array::{Array, ArrayRef};

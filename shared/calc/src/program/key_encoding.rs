@@ -34,6 +34,11 @@ impl KeyEncoder {
     pub fn encode(&self, columns: &[ArrayRef]) -> Result<Rows, ArrowError> {
         self.0.convert_columns(&Vec::from_iter(columns.iter().map(canonical_floats)))
     }
+
+    /// Returns the columns of one key from [`Self::encode`]. A dictionary becomes an array of its value.
+    pub(super) fn decode(&self, key: &[u8]) -> Result<Vec<ArrayRef>, ArrowError> {
+        self.0.convert_rows([self.0.parser().parse(key)])
+    }
 }
 
 /// Normalises floats at any depth, so that -0 equals 0 and every NaN comes after all numbers. This is needed because

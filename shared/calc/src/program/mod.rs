@@ -28,6 +28,7 @@ mod nulls;
 pub mod order_checks;
 mod output;
 mod pushdown;
+mod ranks;
 mod reductions;
 mod results;
 mod run;

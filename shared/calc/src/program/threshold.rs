@@ -8,18 +8,20 @@
 use super::JobProgram;
 use super::cutoff::CutoffSearch;
 use super::key_encoding::{KeyEncoder, numeric_keys};
+use super::ranks::{compare_rows, ranks};
 use super::run::{Rows, ShardRun, narrow};
 use super::sort_keys::sort_column;
 use crate::error::{RunError, StepError};
 use arrow_array::cast::AsArray;
-use arrow_array::types::{Float32Type, Float64Type};
-use arrow_array::{Array, ArrayRef, UInt32Array};
-use arrow_schema::{ArrowError, DataType};
+use arrow_array::{ArrayRef, UInt32Array};
+use arrow_schema::ArrowError;
 use arrow_select::take::take;
 use quipu_kernel::budget::Charge;
+use quipu_kernel::columns::offsets_of;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_table::render::OutputColumns;
+use std::cmp::Ordering;
 
 /// The largest limit for which shards keep a threshold.
 pub const THRESHOLD_ROWS_MAX: u64 = 100_000;
@@ -27,6 +29,8 @@ pub const THRESHOLD_ROWS_MAX: u64 = 100_000;
 const BEST_BYTES_MAX: u64 = 16 << 20;
 /// The memory overhead of a [`RankedKey`] in bytes, not counting the encoded key.
 const KEY_BYTES: u64 = 64;
+/// Encoding this many keys of a block costs less than comparing them with the threshold column by column.
+const ENCODED_ROWS_MAX: usize = 64;
 
 /// An encoded sort key, and the [rank](ranks) of its first column.
 type RankedKey = (Box<[u8]>, f64);
@@ -181,21 +185,28 @@ impl<'a> Threshold<'a> {
         states: &[RowState],
         read: &mut dyn FnMut(&KeySource) -> Result<ArrayRef, StepError>,
     ) -> Result<Vec<u32>, StepError> {
-        let first = read(&self.keys[0])?;
-        let ranks = ranks(&first, self.keys[0].descending);
-        let mut rows = self.candidates(&ranks, states);
+        let mut columns = vec![read(&self.keys[0])?];
+        let ranks = ranks(&columns[0], self.keys[0].descending);
+        let rows = self.candidates(&ranks, states);
         // The search sees only blocks with candidates, so that the output does not depend on statistics.
         if let Some(search) = &mut self.search
             && !rows.is_empty()
         {
             self.cutoff = self.cutoff.min(search.cutoff(&ranks, states));
-            rows.retain(|row| ranks[*row as usize] <= self.cutoff);
         }
+        let mut rows = self.break_ties(rows, &mut columns, read)?;
+        let mut rank_max = self.cutoff;
+        if rows.len() > self.limit {
+            let mut own = Vec::from_iter(rows.iter().map(|row| ranks[*row as usize]));
+            rank_max = rank_max.min(*own.select_nth_unstable_by(self.limit - 1, f64::total_cmp).1);
+        }
+        rows.retain(|row| ranks[*row as usize] <= rank_max);
         let rows = UInt32Array::from(rows);
         if rows.is_empty() {
             return Ok(Vec::new());
         }
-        let columns = [Ok(first)].into_iter().chain(self.keys[1..].iter().map(read));
+        let unread = &self.keys[columns.len()..];
+        let columns = columns.into_iter().map(Ok).chain(unread.iter().map(read));
         let columns = columns.map(|all| take(&all?, &rows, None).map_err(failed)).collect::<Result<Vec<_>, _>>()?;
         let keys = self.encoder.encode(&columns).map_err(failed)?;
         let mut passing = Vec::from_iter(rows.values().iter().copied().zip(keys.iter().map(|key| key.data())));
@@ -218,82 +229,45 @@ impl<'a> Threshold<'a> {
 
     /// Returns the output rows that may pass, judging by their ranks alone.
     fn candidates(&self, ranks: &[f64], states: &[RowState]) -> Vec<u32> {
-        const LANES: usize = 64;
         let (bound, mut rows) = (self.rank_max(), Vec::new());
-        for (chunk, first) in ranks.chunks(LANES).zip((0..).step_by(LANES)) {
-            // Unlike `any`, this loop is vectorised.
-            if chunk.iter().filter(|rank| **rank <= bound).count() > 0 {
-                let passes = |row: &usize| ranks[*row] <= bound && states[*row] != RowState::Hole;
-                rows.extend((first..first + chunk.len()).filter(passes).map(|row| row as u32));
-            }
-        }
-        if rows.len() > self.limit {
-            let mut own = Vec::from_iter(rows.iter().map(|row| ranks[*row as usize]));
-            let bound = *own.select_nth_unstable_by(self.limit - 1, f64::total_cmp).1;
-            rows.retain(|row| ranks[*row as usize] <= bound);
+        // Unlike `any`, this loop is vectorised.
+        if ranks.iter().filter(|rank| **rank <= bound).count() > 0 {
+            let passes = |(rank, state): (&f64, &RowState)| (*rank <= bound) & (*state != RowState::Hole);
+            offsets_of(&Vec::from_iter(ranks.iter().zip(states).map(passes)), &mut rows);
         }
         rows
     }
-}
 
-/// Maps each value to a rank: a float that is non-decreasing in the sort order. Different values may share a rank.
-pub(super) fn ranks(array: &ArrayRef, descending: bool) -> Vec<f64> {
-    use DataType as T;
-    let (sign, len, data) = (if descending { -1.0 } else { 1.0 }, array.len(), array.to_data());
-    let float = |value: f64| sign * if value < f64::INFINITY { value } else { f64::INFINITY };
-    let text = |text: Option<&str>| {
-        let bytes = text.unwrap_or_default().as_bytes();
-        sign * u64::from_be_bytes(std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0))) as f64
-    };
-    let mut ranks: Vec<f64> = match array.data_type() {
-        T::Float64 => array.as_primitive::<Float64Type>().values().iter().map(|value| float(*value)).collect(),
-        T::Float32 => array.as_primitive::<Float32Type>().values().iter().map(|value| float((*value).into())).collect(),
-        T::Int32 | T::Date32 | T::Time32(_) | T::Decimal32(..) => {
-            data.buffer::<i32>(0)[..len].iter().map(|value| sign * f64::from(*value)).collect()
-        }
-        T::Int64 | T::Date64 | T::Time64(_) | T::Timestamp(..) | T::Duration(_) | T::Decimal64(..) => {
-            data.buffer::<i64>(0)[..len].iter().map(|value| sign * *value as f64).collect()
-        }
-        T::UInt64 => data.buffer::<u64>(0)[..len].iter().map(|value| sign * *value as f64).collect(),
-        T::Decimal128(..) => {
-            let clamped = |units: i128| units.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
-            data.buffer::<i128>(0)[..len].iter().map(|units| sign * clamped(*units) as f64).collect()
-        }
-        T::Utf8 => array.as_string::<i32>().iter().map(text).collect(),
-        T::LargeUtf8 => array.as_string::<i64>().iter().map(text).collect(),
-        T::Utf8View => array.as_string_view().iter().map(text).collect(),
-        _ => return vec![0.0; len],
-    };
-    if let Some(valid) = array.nulls() {
-        (!valid.inner()).set_indices().for_each(|row| ranks[row] = f64::INFINITY);
-    }
-    ranks
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use arrow_array::{BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, StringArray};
-    use std::sync::Arc;
-
-    #[test]
-    fn ranks_never_contradict_the_sort_order() {
-        let floats = [f64::NAN, -f64::NAN, f64::INFINITY, f64::NEG_INFINITY, -0.0, 0.0, 1.5];
-        let texts = ["", "a", "a\0", "é", "a long text 2", "a long text 1"];
-        let arrays: [ArrayRef; 6] = [
-            Arc::new(Float64Array::from_iter(floats.map(Some).into_iter().chain([None]))),
-            Arc::new(StringArray::from_iter(texts.map(Some).into_iter().chain([None]))),
-            Arc::new(Int64Array::from(vec![Some(i64::MAX), Some(i64::MAX - 1), None, Some(i64::MIN), Some(0)])),
-            Arc::new(Date32Array::from(vec![Some(9), Some(-3), None, Some(4)]).slice(1, 3)),
-            Arc::new(Decimal128Array::from(vec![Some(1 << 70), Some(-1 << 70), None, Some(4)])),
-            Arc::new(BooleanArray::from(vec![Some(true), None, Some(false)])),
-        ];
-        for (array, descending) in arrays.iter().flat_map(|array| [(array, false), (array, true)]) {
-            let encoder = KeyEncoder::new(vec![(array.data_type().clone(), descending)]).unwrap();
-            let (keys, ranks) = (encoder.encode(std::slice::from_ref(array)).unwrap(), ranks(array, descending));
-            for (a, b) in (0..array.len()).flat_map(|a| (0..array.len()).map(move |b| (a, b))) {
-                assert!(keys.row(a) > keys.row(b) || ranks[a] <= ranks[b], "{array:?}: rows {a} and {b}");
+    /// Drops the `rows` that do not precede the threshold, by comparing one key column after the other. This resolves
+    /// equal ranks, as of repeated values or strings with a common prefix. Appends to `columns` as far as it needs.
+    fn break_ties(
+        &self,
+        mut rows: Vec<u32>,
+        columns: &mut Vec<ArrayRef>,
+        read: &mut dyn FnMut(&KeySource) -> Result<ArrayRef, StepError>,
+    ) -> Result<Vec<u32>, StepError> {
+        let is_flat = |key: &KeySource| !self.output.schema().field(key.column).data_type().is_nested();
+        let bound = self.bound.as_ref().filter(|_| rows.len() > ENCODED_ROWS_MAX && self.keys.iter().all(is_flat));
+        let Some((bound, _)) = bound else { return Ok(rows) };
+        let mut preceding = Vec::new();
+        for (index, bound) in self.encoder.decode(bound).map_err(failed)?.iter().enumerate() {
+            if index == columns.len() {
+                columns.push(read(&self.keys[index])?);
+            }
+            let orders = compare_rows(&columns[index], &rows, bound, self.keys[index].descending);
+            preceding.extend(rows_with_order(&rows, &orders, Ordering::Less));
+            rows = rows_with_order(&rows, &orders, Ordering::Equal);
+            if rows.is_empty() {
+                break;
             }
         }
+        preceding.sort_unstable();
+        Ok(preceding)
     }
+}
+
+fn rows_with_order(rows: &[u32], orders: &[Ordering], wanted: Ordering) -> Vec<u32> {
+    let mut indexes = Vec::new();
+    offsets_of(&Vec::from_iter(orders.iter().map(|order| *order == wanted)), &mut indexes);
+    indexes.into_iter().map(|index| rows[index as usize]).collect()
 }
