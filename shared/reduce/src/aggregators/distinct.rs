@@ -158,7 +158,12 @@ impl Aggregator for DistinctAggregator {
                 codes.iter().map(|code| hashes[*code as usize]).collect()
             }
             Column::String(all) => all.iter().map(|text| xxh3_64(text.as_bytes())).collect(),
-            _ => return None,
+            Column::Decimal(all) => (0..all.len()).map(|row| xxh3_64(&decimal_key(all.get(row)))).collect(),
+            Column::Boolean(all) => {
+                let hashes = [false, true].map(|value| hash_of(&Scalar::Boolean(value)));
+                all.iter().map(|value| hashes[usize::from(*value)]).collect()
+            }
+            Column::Mixed(_) => return None,
         })
     }
 
@@ -212,5 +217,24 @@ impl Aggregator for DistinctAggregator {
 
     fn heap_bytes(state: &SeenValues) -> usize {
         state.hashes.capacity() * size_of::<u64>() + state.registers.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_spec::block::Decimals;
+    use quipu_spec::decimal::Decimal;
+
+    #[test]
+    fn decimal_and_boolean_columns_have_the_hashes_of_their_values() {
+        let any = Decimals::Any(["1.5", "-7", "0.000"].map(|text| Decimal::parse(text.as_bytes()).unwrap()).into());
+        let scaled = Decimals::Scaled { units: vec![150, -700, 0], scale: 2 };
+        let columns = [Column::Decimal(any), Column::Decimal(scaled), Column::Boolean(vec![true, false, true])];
+        let words = |column| DistinctAggregator { exact: true }.words(column);
+        assert_eq!(words(&columns[0]), words(&columns[1]));
+        for column in &columns {
+            assert_eq!(words(column), Some((0..3).map(|row| hash_of(&column.get(row))).collect()));
+        }
     }
 }
