@@ -247,8 +247,10 @@ impl<'a> Threshold<'a> {
         read: &mut dyn FnMut(&KeySource) -> Result<ArrayRef, StepError>,
     ) -> Result<Vec<u32>, StepError> {
         let is_flat = |key: &KeySource| !self.output.schema().field(key.column).data_type().is_nested();
-        let bound = self.bound.as_ref().filter(|_| rows.len() > ENCODED_ROWS_MAX && self.keys.iter().all(is_flat));
-        let Some((bound, _)) = bound else { return Ok(rows) };
+        if rows.len() <= ENCODED_ROWS_MAX || !self.keys.iter().all(is_flat) {
+            return Ok(rows);
+        }
+        let Some((bound, _)) = &self.bound else { return Ok(rows) };
         let mut preceding = Vec::new();
         for (index, bound) in self.encoder.decode(bound).map_err(failed)?.iter().enumerate() {
             if index == columns.len() {

@@ -3,7 +3,7 @@
 
 use super::{CallArgument, TextLanes, TextLimits};
 use quipu_formula::{FUNCTIONS, ValueRef};
-use quipu_spec::calendar::{write_date, write_timestamp};
+use quipu_kernel::calendar::{write_day, write_moment};
 use std::fmt::Write;
 
 /// The longest string that is parsed here.
@@ -69,8 +69,8 @@ fn push_value(out: &mut String, value: ValueRef<'_>, scratch: &mut Vec<u8>) -> O
         ValueRef::Float(float) => push_float(out, float)?,
         ValueRef::Boolean(boolean) => out.push_str(if boolean { "true" } else { "false" }),
         ValueRef::Decimal(decimal) => write!(out, "{decimal}").ok()?,
-        ValueRef::Date(days) => write_date(scratch, days),
-        ValueRef::Timestamp(microseconds) => write_timestamp(scratch, microseconds, 1_000_000, true),
+        ValueRef::Date(days) => write_day(scratch, days),
+        ValueRef::Timestamp(microseconds) => write_moment(scratch, microseconds),
         ValueRef::Null => return None,
     }
     if !scratch.is_empty() {
