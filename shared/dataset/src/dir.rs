@@ -6,6 +6,7 @@
 
 mod abort;
 mod committed;
+mod copies;
 pub(crate) mod layout;
 mod listing;
 mod manifest;

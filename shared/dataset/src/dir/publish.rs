@@ -3,6 +3,7 @@
 //! Any process may do this at any time, even with an outdated manifest. That is safe because a run that has ended stays
 //! ended, and the manifest never again lists a file of an ended run that it omits.
 
+use super::copies::copy_all;
 use super::layout::{
     MANIFEST, abort_marker, commit_marker, is_final_path, is_run_path, partial_prefix, staged_path, undeleted_marker,
 };
@@ -21,8 +22,6 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::OnceLock;
 use uuid::Uuid;
 
-/// The number of concurrent copies in an object store.
-const REQUESTS_AT_ONCE: usize = 32;
 /// The maximum number of concurrent copies that download an object into memory and upload it again.
 const UPLOADS_AT_ONCE: usize = 4;
 
@@ -310,8 +309,8 @@ impl DatasetDir {
             return Ok(Vec::new());
         }
         let urls = |file: &DatasetFile| (self.at(&staged_path(&file.path)), self.at(&file.path));
-        let mut copies = in_parallel(files, REQUESTS_AT_ONCE, |file| {
-            let (from, to) = urls(file);
+        let mut copies = copy_all(&Vec::from_iter(files.iter().map(|file| file.bytes)), &|index| {
+            let (from, to) = urls(files[index]);
             self.stores.copy(&from, &to)
         });
         let stem = files.iter().map(|file| file.path.as_str()).reduce(common_prefix).unwrap_or_default().to_owned();
