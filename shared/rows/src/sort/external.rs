@@ -8,6 +8,7 @@ use crate::tasks::{OrderedTask, OrderedTasks};
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// A sort uses at most one thread for this much memory.
 const THREAD_BYTES_MIN: usize = 8 << 20;
@@ -81,6 +82,8 @@ impl MemoryRun {
 pub(crate) struct ExternalSort {
     pub(crate) sizes: SortSizes,
     limit: usize,
+    /// A key that `limit` earlier rows do not exceed. A further row is within the limit only if its key is less.
+    threshold: Option<Arc<[u8]>>,
     space: Box<dyn SortSpace>,
     file: Option<SortFile>,
     /// The runs in input order: first those that are `spilled`, then those `held`, then those still `sorting`.
@@ -95,14 +98,23 @@ impl ExternalSort {
         let memory = space.memory_bytes();
         let sizes = SortSizes::new(memory, space.threads().min(memory / THREAD_BYTES_MIN).max(1));
         let sorting = OrderedTasks::new(sizes.threads);
-        Self { sizes, limit, space, file: None, spilled: Vec::new(), held: VecDeque::new(), sorting }
+        Self { sizes, limit, threshold: None, space, file: None, spilled: Vec::new(), held: VecDeque::new(), sorting }
     }
 
     /// Adds the rows that `input` returns: at least one part, and about [`SortSizes::run_bytes`] in all.
     pub(crate) fn push(&mut self, input: OrderedTask<Vec<SortRows>>) -> io::Result<()> {
         self.sizes = SortSizes::new(self.sizes.memory.min(self.space.memory_bytes()), self.sizes.threads);
         let (limit, page_bytes) = (self.limit, self.sizes.page_bytes);
-        let sorted = self.sorting.push(Box::new(move || MemoryRun::new(&input()?, limit, page_bytes)))?;
+        let threshold = self.threshold.clone();
+        let sorted = self.sorting.push(Box::new(move || {
+            let mut parts = input()?;
+            if let Some(threshold) = threshold {
+                for part in &mut parts {
+                    *part = part.before(&threshold)?;
+                }
+            }
+            MemoryRun::new(&parts, limit, page_bytes)
+        }))?;
         sorted.map_or(Ok(()), |run| self.hold(run))
     }
 
@@ -135,6 +147,9 @@ impl ExternalSort {
 
     fn hold(&mut self, run: MemoryRun) -> io::Result<()> {
         let SortSizes { held_bytes, page_bytes, .. } = self.sizes;
+        if run.rows == 0 {
+            return Ok(());
+        }
         self.held.push_back(run);
         if self.held_rows() > self.limit.saturating_mul(2).saturating_add(SLACK_ROWS)
             && self.held_bytes() <= held_bytes / 2
@@ -143,6 +158,8 @@ impl ExternalSort {
                 sort.held.push_back(range);
                 Ok(())
             })?;
+            let last_page = self.held.back().and_then(|run| run.pages.last());
+            self.threshold = last_page.map(|page| page.keys.value(page.len() - 1).into());
         }
         // The final merge needs a page of each spilled run. Once those pages would take a quarter of the memory, runs
         // are merged before they are spilled, so that their number grows slowly.
@@ -202,7 +219,6 @@ mod tests {
     use quipu_calc::budget::ByteBudget;
     use quipu_node::config::WorkerConfig;
     use std::fs::File;
-    use std::sync::Arc;
 
     /// Adds one run, whose only column holds `numbers`.
     fn push(sort: &mut ExternalSort, numbers: &[u32], key: impl Fn(&u32) -> Vec<u8>) -> io::Result<()> {
@@ -213,7 +229,7 @@ mod tests {
 
     #[test]
     fn external_sort_matches_a_stable_sort_for_any_memory_budget() {
-        for (count, key_bytes) in [(0, 2), (1, 2), (10_000, 2), (10_000, 16), (10_000, 17), (10_000, 40)] {
+        for (count, key_bytes) in [(0, 2), (1, 2), (10_000, 2), (10_000, 16), (10_000, 17), (30_000, 40)] {
             // The keys have many duplicates, and differ only in their last two bytes.
             let key = |n: &u32| [vec![7; key_bytes - 2], ((n * 7919 % 1009) as u16).to_be_bytes().to_vec()].concat();
             let numbers = Vec::from_iter(0..count);
@@ -269,6 +285,22 @@ mod tests {
         }
         let mut sort = ExternalSort::new(usize::MAX, Box::new(NoSpace));
         assert_eq!(push(&mut sort, &[1], |_| b"key".into()).unwrap_err().to_string(), "448 bytes");
+    }
+
+    #[test]
+    fn limited_sort_drops_rows_that_tie_with_its_threshold() {
+        let mut sort = ExternalSort::new(10, Box::new(ClientSpace::fixed(usize::MAX, 1)));
+        for run in Vec::from_iter(0..50_000).chunks(50) {
+            push(&mut sort, run, |n| vec![u8::from(*n != 40_000)]).unwrap();
+        }
+        assert_eq!(sort.held_rows(), 11);
+        let mut values = Vec::<u32>::new();
+        let mut collect = |parts: Vec<SortRows>| {
+            values.extend(SortRows::sorted_columns(&parts)?[0].as_primitive::<UInt32Type>().values());
+            Ok(())
+        };
+        sort.finish(700, &mut collect).unwrap();
+        assert_eq!(values, [40_000, 0, 1, 2, 3, 4, 5, 6, 7, 8]);
     }
 
     #[test]

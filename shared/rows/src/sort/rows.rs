@@ -2,11 +2,12 @@
 
 use super::keys::order;
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, LargeBinaryArray, UInt32Array, make_array};
+use arrow_array::{Array, ArrayRef, BooleanArray, LargeBinaryArray, UInt32Array, make_array};
 use arrow_buffer::bit_util::unset_bit;
 use arrow_buffer::{ArrowNativeType, BooleanBuffer, Buffer, NullBuffer};
 use arrow_schema::{ArrowError, DataType};
 use arrow_select::concat::concat;
+use arrow_select::filter::FilterBuilder;
 use arrow_select::take::take;
 use quipu_calc::table::columnar::unfolded_bytes;
 use std::io;
@@ -79,6 +80,15 @@ impl SortRows {
     pub(super) fn slice(&self, rows: &Range<usize>) -> Self {
         let columns = self.columns.iter().map(|column| column.slice(rows.start, rows.len())).collect();
         Self { keys: self.keys.slice(rows.start, rows.len()), columns }
+    }
+
+    /// Returns the rows whose keys are less than `bound`.
+    pub(super) fn before(&self, bound: &[u8]) -> io::Result<Self> {
+        let is_kept = BooleanBuffer::collect_bool(self.len(), |row| self.keys.value(row) < bound);
+        let filter = FilterBuilder::new(&BooleanArray::new(is_kept, None)).optimize().build();
+        let kept = |column: &dyn Array| filter.filter(column).map_err(io::Error::other);
+        let columns = self.columns.iter().map(|column| kept(column)).collect::<io::Result<_>>()?;
+        Ok(Self { keys: kept(&self.keys)?.as_binary().clone(), columns })
     }
 
     /// Returns the first `limit` rows of at least one part in sort order. Ties keep the order of the parts.
