@@ -4,7 +4,7 @@
 use super::enums::keeps_rows;
 use super::overlap::NearbyData;
 use super::{DatasetWriter, RunWarnings};
-use crate::dir::layout::{PRIVATE_DIR, commit_marker, partition_key, staged_path};
+use crate::dir::layout::{PRIVATE_DIR, commit_marker, staged_path};
 use crate::dir::{COMMIT_TRIES_MAX, DatasetRun, Manifest, Selection, StoredFile, back_off, marked_runs};
 use crate::error::DatasetError;
 use crate::read::selects_rows;
@@ -12,7 +12,7 @@ use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::may_append;
 use quipu_node::objects::{ObjectError, is_url};
-use quipu_spec::dataset::{CommitMode, DatasetFile, DatasetRead, directory_of, run_of};
+use quipu_spec::dataset::{CommitMode, DatasetFile, DatasetRead, run_of};
 use std::collections::{BTreeSet, HashSet};
 use std::io;
 
@@ -70,20 +70,6 @@ impl DatasetWriter {
             return Err(error);
         }
         Ok(())
-    }
-
-    /// Returns a predicate that tells, from a file's relative path, whether this commit replaces a file of unknown types.
-    pub(super) fn replaces(&self) -> impl Fn(&str) -> bool + use<> {
-        let written = self.run.files.iter().filter(|file| file.rows > 0);
-        let partitions: HashSet<_> = written.map(|file| partition_key(directory_of(&file.path))).collect();
-        let (mode, depth) = (self.mode, self.splitter.partition_by.len());
-        move |path: &str| match mode {
-            CommitMode::Create | CommitMode::Append => false,
-            CommitMode::Overwrite => true,
-            CommitMode::OverwritePartitions => {
-                partition_key(directory_of(path)).get(..depth).is_some_and(|key| partitions.contains(key))
-            }
-        }
     }
 
     /// Returns the manifest with this run added.

@@ -13,6 +13,7 @@ mod notation;
 mod overlap;
 mod partitions;
 mod repeat;
+mod replaced;
 mod run_files;
 pub mod split;
 mod text_file;

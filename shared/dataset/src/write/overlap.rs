@@ -2,8 +2,9 @@
 //! below the run's directory, or from another program's files.
 
 use super::foreign::{ForeignFormats, ForeignTable};
+use super::replaced::ReplacedPartitions;
 use super::{DatasetWriter, RunWarnings};
-use crate::dir::layout::{MANIFEST, is_final_path, is_hidden, partition_key};
+use crate::dir::layout::{MANIFEST, PRIVATE_DIR, is_final_path, is_hidden, partition_key};
 use crate::dir::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
 use crate::read::format_of_name;
@@ -63,9 +64,10 @@ fn starts_with_partition(path: &str) -> bool {
     path.split('/').next().is_some_and(|name| name.contains('='))
 }
 
-/// Returns the innermost dataset above `dir` whose readers would also read `dir`.
+/// Returns the innermost dataset above `dir` whose readers would also read `dir`, or whose `_quipu/` contains it.
 fn dataset_above(dir: &DatasetDir) -> Result<Option<OuterDataset>, DatasetError> {
-    let visible = Vec::from_iter(dir.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden)));
+    let mut above = dir.ancestors();
+    above.retain(|(_, path)| path.starts_with(PRIVATE_DIR) || !path.split('/').any(is_hidden));
     let read = |(outer, path): &(DatasetDir, String)| {
         let manifest = match outer.manifest() {
             Ok(seen) if seen.manifest.has_dataset() => seen.manifest,
@@ -79,7 +81,7 @@ fn dataset_above(dir: &DatasetDir) -> Result<Option<OuterDataset>, DatasetError>
         Some(Ok(OuterDataset { root: outer.root.clone(), path: path.clone(), manifest }))
     };
     let at_once = if is_url(&dir.root) { MANIFESTS_AT_ONCE } else { 1 };
-    visible.chunks(at_once).find_map(|some| in_parallel(some, at_once, read).into_iter().flatten().next()).transpose()
+    above.chunks(at_once).find_map(|some| in_parallel(some, at_once, read).into_iter().flatten().next()).transpose()
 }
 
 /// Returns a warning if the output file or object `path` is inside a dataset, whose readers would then read it too, or
@@ -149,6 +151,16 @@ impl DatasetWriter {
     fn overlap_with(&self, outer: &OuterDataset, own: &Manifest) -> Overlap {
         let OuterDataset { path, manifest, .. } = outer;
         let (root, key) = (&self.dir.root, partition_key(path));
+        if path.starts_with(PRIVATE_DIR) {
+            return Overlap {
+                severity: Severity::Error,
+                message: format!(
+                    "{root} is reserved for the manifest and the staged files of the dataset in {}",
+                    outer.root
+                ),
+                hint: "write to a directory outside that dataset",
+            };
+        }
         let has_rows_here = manifest.paths().any(|file| partition_key(directory_of(file)).starts_with(&key));
         if has_rows_here || (starts_with_partition(path) && !own.has_dataset()) {
             return Overlap {
@@ -167,7 +179,8 @@ impl DatasetWriter {
     /// Finds the tables among `files` that the manifest does not list, and returns the most severe overlap.
     fn other_files(&self, earlier: &Manifest, files: &[StoredFile]) -> Result<Option<Overlap>, DatasetError> {
         let listed: HashSet<&str> = earlier.paths().chain([MANIFEST]).collect();
-        if files.iter().all(|file| listed.contains(file.path.as_str())) {
+        let unlisted = Vec::from_iter(files.iter().filter(|file| !listed.contains(file.path.as_str())));
+        if unlisted.is_empty() {
             return Ok(None);
         }
         // Read the manifest again after the listing, so that it includes the run of every published file that was
@@ -175,7 +188,14 @@ impl DatasetWriter {
         let manifest = self.dir.manifest()?.manifest;
         let strays = StrayFiles::new(&manifest);
         let nested = files.iter().filter_map(|file| file.path.strip_suffix(MANIFEST)).filter(|root| !root.is_empty());
-        let (nested, replaces) = (Vec::from_iter(nested), self.replaces());
+        let nested = Vec::from_iter(nested);
+        let written = self.run.files.iter().filter(|file| file.rows > 0).map(|file| file.path.as_str());
+        let partitions = ReplacedPartitions::new(&self.splitter.partition_by, written);
+        let replaces = |path: &str| match self.mode {
+            CommitMode::Create | CommitMode::Append => false,
+            CommitMode::Overwrite => true,
+            CommitMode::OverwritePartitions => partitions.may_contain(path),
+        };
         let mut formats = ForeignFormats::new(self);
         let classify = |file: &StoredFile| {
             let name = &file.path[directory_of(&file.path).len()..];
@@ -226,7 +246,7 @@ impl DatasetWriter {
             })
         };
         // Only a few files are opened, so begin with those that could make the run fail.
-        let (replaced, kept): (Vec<_>, Vec<_>) = files.iter().partition(|file| replaces(&file.path));
+        let (replaced, kept): (Vec<_>, Vec<_>) = unlisted.into_iter().partition(|file| replaces(&file.path));
         let found = replaced.into_iter().chain(kept).filter_map(classify);
         Ok(found.min_by(|one, other| other.severity.cmp(&one.severity).then_with(|| one.message.cmp(&other.message))))
     }
