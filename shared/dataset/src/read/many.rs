@@ -239,8 +239,10 @@ impl PartReader<'_> {
                 || self.options.file_column.as_ref() == Some(&key.name)
                 || parts.iter().all(|ready| self.written.get(&ready.part.name, &key.name) == Some(key.ty));
             if !is_declared {
-                let texts = files.iter().filter_map(|(_, values)| values[index].as_deref()).collect();
-                let kept = parts.iter().filter_map(|ready| ready.part.values[index].as_deref()).collect();
+                let has_text = |text: &&str| !text.is_empty();
+                let texts = files.iter().filter_map(|(_, values)| values[index].as_deref()).filter(has_text).collect();
+                let kept =
+                    parts.iter().filter_map(|ready| ready.part.values[index].as_deref()).filter(has_text).collect();
                 table.warn_of_text_key(key, (&texts, &kept), &usage.roles, &usage.comparisons);
             }
         }

@@ -1,5 +1,6 @@
 //! Lists the files that a directory or glob pattern selects, locally or in an object store, and parses partitions from paths.
 
+use super::format_of_name;
 use crate::dir::layout::PRIVATE_DIR;
 use crate::error::DatasetError;
 use globset::{GlobBuilder, GlobMatcher, GlobSetBuilder};
@@ -8,6 +9,7 @@ use percent_encoding::percent_decode_str;
 use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ListScope, ObjectError, ObjectStores};
 use quipu_spec::dataset::{NO_VALUE, PinnedObject};
+use quipu_spec::job::TableFormat;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -47,7 +49,8 @@ impl FoundFile {
         Self { name: object.url.clone(), origin: FileOrigin::Object(object) }
     }
 
-    /// Returns the `key=value` directories in the file's path.
+    /// Returns the `key=value` directories in the file's path. An empty value is null beside a text file, as an empty
+    /// CSV cell is.
     pub(super) fn partitions(&self) -> Vec<(String, Option<String>)> {
         if !self.name.contains('=') {
             return Vec::new();
@@ -55,7 +58,9 @@ impl FoundFile {
         let decoded = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
         let dirs = self.name.rsplit_once('/').unwrap_or_default().0.split('/');
         let pairs = dirs.filter_map(|dir| dir.split_once('=')).filter(|(key, _)| !key.is_empty());
-        pairs.map(|(key, value)| (decoded(key), (![NO_VALUE, ""].contains(&value)).then(|| decoded(value)))).collect()
+        let is_columnar = || format_of_name(&self.name).is_some_and(TableFormat::is_columnar);
+        let is_null = |value: &str| value == NO_VALUE || (value.is_empty() && !is_columnar());
+        pairs.map(|(key, value)| (decoded(key), (!is_null(value)).then(|| decoded(value)))).collect()
     }
 
     /// Returns whether the file's path has a partition directory with this key.

@@ -33,7 +33,9 @@ impl PathColumn {
             }
             _ => ColumnType::String,
         };
-        let found = values.iter().map(type_of).reduce(|one, other| if one == other { one } else { ColumnType::String });
+        // The empty text is null among ints or dates.
+        let decisive = values.iter().filter(|text| !text.is_empty() || values.len() == 1);
+        let found = decisive.map(type_of).reduce(|one, other| if one == other { one } else { ColumnType::String });
         Self(TableColumn::new(name, variable, names::given_type(types, name).or(found).unwrap_or(ColumnType::Int)))
     }
 

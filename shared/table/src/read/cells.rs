@@ -94,6 +94,9 @@ pub(crate) fn scalar_of(column: &TableColumn, text: Option<&str>) -> Result<Scal
         // A partition value may have leading zeros, as in `month=03`, although an int in a cell may not.
         return Ok(Scalar::Int(number));
     }
+    if column.ty == ColumnType::String && text.is_empty() {
+        return Ok(Scalar::String(String::new()));
+    }
     let mut values = Column::from_type(column.ty);
     let is_null = set_text(&mut values, column, text.as_bytes(), STRING_CELL_BYTES_MAX)
         .map_err(|fault| TableError::Parts(fault.message))?;
