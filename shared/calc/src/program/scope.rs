@@ -7,11 +7,12 @@ use super::windows::WindowCall;
 use super::{JobProgram, sort_column};
 use crate::names::named_formulas;
 use crate::ordering::window_order;
+use crate::result_list::aggregate_of;
 use crate::row_number::ROW_NUMBER;
 use crate::windows::WindowFunction;
 use quipu_formula::{Formula, call_sites, constant, viewed_column};
 use quipu_reduce::split_list;
-use quipu_spec::job::{ColumnType, JobKind, Reduction, SortKey};
+use quipu_spec::job::{Aggregate, ColumnType, JobKind, Reduction, SortKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of conjuncts, aggregates or sort keys that a check examines. This bounds the work, because each
@@ -48,7 +49,7 @@ impl JobProgram {
         if let Some(scopes) = Scopes::new(self) {
             notes.extend(scopes.filter_of_groups());
             notes.extend(scopes.filter_beside_call());
-            notes.extend(scopes.call_within_aggregate());
+            notes.extend(scopes.aggregate_of_distinct().or_else(|| scopes.call_within_aggregate()));
             notes.extend(scopes.sort_after_window(&self.spec.sort));
             notes.extend(scopes.key_as_ranked());
         }
@@ -242,6 +243,24 @@ impl<'a> Scopes<'a> {
             "--where reads {call:.80}, which therefore also covers the rows that the rest of --where drops; apply the two \
              tests in separate commands, in the order that you mean"
         ))
+    }
+
+    /// Warns about `count(distinct(x))`, which SQL reads as `COUNT(DISTINCT x)`. Here the inner call is a total.
+    fn aggregate_of_distinct(&self) -> Option<String> {
+        let totals = Vec::from_iter(self.job.spec().bindings.iter().filter_map(|(name, _)| aggregate_of(name)));
+        self.job.spec.aggregates.iter().take(PARTS_MAX).find_map(|outer| {
+            let call = outer.of.as_deref()?.trim();
+            let is_call =
+                |total: &&Aggregate| total.reduction == Reduction::Distinct && total.name.as_deref() == Some(call);
+            let value = totals.iter().find(is_call)?.of.as_deref()?;
+            let remedy = match outer.reduction {
+                Reduction::Count => format!("for COUNT(DISTINCT ..), write {call:.80} alone"),
+                _ => format!("to aggregate each value once, give --unique with {value:.80} and any keys of --by"),
+            };
+            Some(format!(
+                "{call:.80} within an aggregate is one number, the count of distinct values in all rows; {remedy}"
+            ))
+        })
     }
 
     /// Warns about `--by s --reduce 'mean(z - median(z))'`, where the inner call ignores the groups.
