@@ -3,6 +3,7 @@
 
 use super::DirectColumn;
 use crate::guard::invalid;
+use crate::in_memory::packed_flags;
 use arrow_array::builder::{GenericStringBuilder, StringViewBuilder};
 use arrow_array::{
     Array, ArrayRef, BooleanArray, Int8Array, OffsetSizeTrait, StringViewArray, UInt32Array, make_array,
@@ -70,7 +71,7 @@ impl OutputColumn {
         self.pages.guarded(|pages| pages.read_rows(rows, offsets, &mut out))?;
         // A dictionary that the page decoder has dropped is no longer charged.
         self.dictionary.take_if(|(known, _)| Arc::strong_count(known) == 1);
-        let nulls = out.spread().then(|| NullBuffer::new(!&packed(&self.nulls)));
+        let has_nulls = out.spread();
         match (&self.values, wanted) {
             (Column::String(Texts::Plain(list)), Some(DataType::Utf8))
                 if i32::try_from(list.parts().0.len()).is_ok() =>
@@ -80,7 +81,10 @@ impl OutputColumn {
             (Column::String(Texts::Plain(list)), Some(DataType::LargeUtf8)) => {
                 Ok(string_array::<i64>(list, &self.nulls))
             }
-            _ => self.array(rows, nulls).map_err(|error| invalid(TableFormat::Parquet, error)),
+            _ => {
+                let nulls = has_nulls.then(|| NullBuffer::new(!&packed(&self.nulls)));
+                self.array(rows, nulls).map_err(|error| invalid(TableFormat::Parquet, error))
+            }
         }
     }
 
@@ -155,12 +159,7 @@ fn is_sparse(pages: &DirectColumn, rows: &Range<u64>, texts: &Texts) -> bool {
 }
 
 fn packed(flags: &[bool]) -> BooleanBuffer {
-    // The product gathers the lowest bit of each byte in its highest byte.
-    let pack =
-        |flags: &[bool; 8]| (u64::from_le_bytes(flags.map(u8::from)).wrapping_mul(0x0102_0408_1020_4080) >> 56) as u8;
-    let (whole, rest) = flags.as_chunks();
-    let last = (!rest.is_empty()).then(|| pack(&std::array::from_fn(|row| rest.get(row) == Some(&true))));
-    BooleanBuffer::new(Buffer::from_slice_ref(Vec::from_iter(whole.iter().map(pack).chain(last))), 0, flags.len())
+    packed_flags(bytemuck::cast_slice(flags))
 }
 
 /// Builds an array of strings that take at most `bytes`. `nulls` may be empty if no row is null.
