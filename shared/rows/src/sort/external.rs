@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn external_sort_matches_a_stable_sort_for_any_memory_budget() {
-        for (count, key_bytes) in [(0, 2), (1, 2), (10_000, 2), (10_000, 16), (10_000, 17), (30_000, 40)] {
+        for (count, key_bytes) in [(0, 2), (1, 2), (10_000, 2), (10_000, 16), (10_000, 17), (10_000, 40), (30_000, 2)] {
             // The keys have many duplicates, and differ only in their last two bytes.
             let key = |n: &u32| [vec![7; key_bytes - 2], ((n * 7919 % 1009) as u16).to_be_bytes().to_vec()].concat();
             let numbers = Vec::from_iter(0..count);
