@@ -85,6 +85,14 @@ pub(crate) fn is_hidden(name: &str) -> bool {
     name.starts_with('.') || (name.starts_with('_') && !name.contains('='))
 }
 
+/// Returns the `NAME=VALUE` directories in a file's path, outermost first. Both parts are percent-decoded, and the
+/// value is `None` for the null marker.
+pub(crate) fn partition_values(path: &str) -> impl DoubleEndedIterator<Item = (String, Option<String>)> {
+    let decoded = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
+    let pairs = directory_of(path).split('/').filter_map(|dir| dir.split_once('=')).filter(|(key, _)| !key.is_empty());
+    pairs.map(move |(key, value)| (decoded(key), (value != NO_VALUE).then(|| decoded(value))))
+}
+
 /// Returns a key that is equal for all spellings of one partition's directory. Spellings differ because Quipu releases
 /// percent-encode different characters.
 pub(crate) fn partition_key(directory: &str) -> Vec<(Vec<u8>, bool)> {

@@ -1,14 +1,13 @@
 //! Lists the files that a directory or glob pattern selects, locally or in an object store, and parses partitions from paths.
 
 use super::format_of_name;
-use crate::dir::layout::PRIVATE_DIR;
+use crate::dir::layout::{PRIVATE_DIR, partition_values};
 use crate::error::DatasetError;
 use globset::{GlobBuilder, GlobMatcher, GlobSetBuilder};
 use parking_lot::Mutex;
-use percent_encoding::percent_decode_str;
 use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ListScope, ObjectError, ObjectStores};
-use quipu_spec::dataset::{NO_VALUE, PinnedObject};
+use quipu_spec::dataset::PinnedObject;
 use quipu_spec::job::TableFormat;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -55,12 +54,9 @@ impl FoundFile {
         if !self.name.contains('=') {
             return Vec::new();
         }
-        let decoded = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
-        let dirs = self.name.rsplit_once('/').unwrap_or_default().0.split('/');
-        let pairs = dirs.filter_map(|dir| dir.split_once('=')).filter(|(key, _)| !key.is_empty());
         let is_columnar = || format_of_name(&self.name).is_some_and(TableFormat::is_columnar);
-        let is_null = |value: &str| value == NO_VALUE || (value.is_empty() && !is_columnar());
-        pairs.map(|(key, value)| (decoded(key), (!is_null(value)).then(|| decoded(value)))).collect()
+        let is_value = |value: &String| !value.is_empty() || is_columnar();
+        partition_values(&self.name).map(|(key, value)| (key, value.filter(is_value))).collect()
     }
 
     /// Returns whether the file's path has a partition directory with this key.

@@ -3,10 +3,10 @@
 //! No manifest records how such a file's path is spelled. It may have `month=02` for `month=2`, the keys in another order
 //! or letter case, or a key as a stored column. So the file is outside a partition only if its path proves that.
 
-use percent_encoding::percent_decode_str;
+use crate::dir::layout::partition_values;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::WrittenColumn;
-use quipu_spec::dataset::{NO_VALUE, directory_of};
+use quipu_spec::dataset::directory_of;
 use quipu_spec::job::{ColumnType, Spelling};
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -21,10 +21,8 @@ pub(super) struct ReplacedPartitions<'a> {
 /// empty if no directory has that column.
 fn possible_values(path: &str, name: &str) -> BTreeSet<String> {
     use ColumnType::{Boolean, Date, Float, Int, Timestamp};
-    let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-    let mut pairs = directory_of(path).rsplit('/').filter_map(|directory| directory.split_once('='));
-    let Some((_, text)) = pairs.find(|(key, _)| same_name(&decoded(key), name)) else { return BTreeSet::new() };
-    let text = if text == NO_VALUE { String::new() } else { decoded(text) };
+    let Some((_, text)) = partition_values(path).rfind(|(key, _)| same_name(key, name)) else { return BTreeSet::new() };
+    let text = text.unwrap_or_default();
     let columns = [Int, Float, Boolean, Date, Timestamp].map(|ty| WrittenColumn::new(ty, Spelling::default()));
     columns.into_iter().flat_map(|column| column.possible_keys(&text)).chain([text.clone()]).collect()
 }
