@@ -12,6 +12,7 @@ use quipu_calc::table::dataset::in_parallel;
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
 use quipu_spec::dataset::{CommitMode, directory_of};
+use std::cell::LazyCell;
 use std::collections::HashSet;
 
 /// The number of ancestor directories whose manifests are requested from an object store concurrently.
@@ -190,11 +191,21 @@ impl DatasetWriter {
         let nested = files.iter().filter_map(|file| file.path.strip_suffix(MANIFEST)).filter(|root| !root.is_empty());
         let nested = Vec::from_iter(nested);
         let written = self.run.files.iter().filter(|file| file.rows > 0).map(|file| file.path.as_str());
-        let partitions = ReplacedPartitions::new(&self.splitter.partition_by, written);
+        let partitions = ReplacedPartitions::new(&self.splitter.partition_by, written.clone());
         let replaces = |path: &str| match self.mode {
             CommitMode::Create | CommitMode::Append => false,
             CommitMode::Overwrite => true,
             CommitMode::OverwritePartitions => partitions.may_contain(path),
+        };
+        // Unlike `replaces`, this follows the recorded types, for which `k=01` and `k=1` may be different partitions.
+        let removed = LazyCell::new(|| {
+            let listed = self.run.files_beside(|file| file.rows > 0, &self.splitter.partition_by, &manifest.runs);
+            let all = listed.into_iter().chain(written.clone());
+            all.map(|path| partition_key(directory_of(path))).collect::<HashSet<_>>()
+        });
+        let removes = |path: &str| match self.mode {
+            CommitMode::OverwritePartitions => removed.contains(&partition_key(directory_of(path))),
+            _ => replaces(path),
         };
         let mut formats = ForeignFormats::new(self);
         let classify = |file: &StoredFile| {
@@ -229,7 +240,7 @@ impl DatasetWriter {
                     // A moved file's rows would be lost or duplicated if only one of its two partitions were replaced,
                     // and lost by a rewrite, which has not read it.
                     let is_unsafe = match stray {
-                        StrayFile::Moved(listed) if replaces(listed) => self.has_read_output() || !replaces(&file.path),
+                        StrayFile::Moved(listed) if removes(listed) => self.has_read_output() || !removes(&file.path),
                         StrayFile::Moved(_) => replaces(&file.path),
                         _ => false,
                     };
