@@ -15,6 +15,7 @@ mod kernels;
 mod numbered;
 mod order;
 mod scan;
+mod shift;
 mod state;
 #[cfg(test)]
 mod tests;

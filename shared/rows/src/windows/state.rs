@@ -1,6 +1,7 @@
 //! The running state of one call of a window function: converts Arrow arrays for the kernel of their type.
 
 use super::kernels::{Folded, GroupRank, OVERFLOWED, PreviousTexts, RunningKernel, ranks};
+use super::shift::NeighbourValues;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Date32Type, Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{
@@ -21,19 +22,21 @@ pub(super) struct CallState<'a> {
     ints: RunningKernel<i128>,
     texts: RunningKernel<Option<Arc<str>>>,
     previous: PreviousTexts,
+    neighbours: (NeighbourValues<f64>, NeighbourValues<i64>),
     /// The number of texts seen so far and their total length. Their ratio estimates the size of each buffered text.
     seen: (usize, usize),
 }
 
 impl<'a> CallState<'a> {
     pub(super) fn new(call: &'a WindowCall) -> Self {
-        let (ranks, floats, ints, texts, previous, seen) = Default::default();
-        Self { call, ranks, floats, ints, texts, previous, seen }
+        let (ranks, floats, ints, texts, previous, neighbours, seen) = Default::default();
+        Self { call, ranks, floats, ints, texts, previous, neighbours, seen }
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
         let texts = self.texts.memory_bytes(self.seen.1 / self.seen.0.max(1)) + self.previous.memory_bytes();
-        size_of_val(&*self.ranks) + self.floats.memory_bytes(0) + self.ints.memory_bytes(0) + texts
+        let neighbours = self.neighbours.0.memory_bytes() + self.neighbours.1.memory_bytes();
+        size_of_val(&*self.ranks) + self.floats.memory_bytes(0) + self.ints.memory_bytes(0) + texts + neighbours
     }
 
     /// Computes the call's results for the next rows, given each row's argument and group, and the total `count` of
@@ -46,7 +49,7 @@ impl<'a> CallState<'a> {
         (groups, count): (&[u32], usize),
         ty: &DataType,
     ) -> Result<Result<ArrayRef, usize>, ArrowError> {
-        use WindowFunction::{DenseRank, FillForward, Lag, Mean, Rank, RowNumber, Sum, Unique};
+        use WindowFunction::{DenseRank, FillForward, Lag, Lead, Mean, Rank, RowNumber, Sum, Unique};
         let (is_total, has_values) = (self.call.rows == usize::MAX, arguments.null_count() == 0);
         Ok(Ok(match (self.call.function, arguments.data_type()) {
             (function @ (RowNumber | Unique | Rank | DenseRank), _) => {
@@ -65,6 +68,16 @@ impl<'a> CallState<'a> {
             (Sum, DataType::Int64) if is_total && (has_values || self.ints.has_one_value(count)) => {
                 let sums = self.ints.sums(&filled::<Int64Type>(arguments, 0), groups, count);
                 return Ok(sums.map(|sums| Arc::new(Int64Array::from(sums)) as ArrayRef));
+            }
+            (function @ (Lag | Lead), given @ (DataType::Float64 | DataType::Int64 | DataType::Timestamp(..)))
+                if self.call.rows == 1 && given == ty =>
+            {
+                let ((floats, ints), groups, is_lead) = (&mut self.neighbours, (groups, count), function == Lead);
+                match given {
+                    DataType::Float64 => floats.shift::<Float64Type>(arguments, groups, is_lead),
+                    DataType::Int64 => ints.shift::<Int64Type>(arguments, groups, is_lead),
+                    _ => ints.shift::<TimestampMicrosecondType>(arguments, groups, is_lead),
+                }
             }
             (function, DataType::Float64) => {
                 let mut values = folded::<Float64Type, f64>(arguments);
