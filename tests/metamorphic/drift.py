@@ -1,8 +1,9 @@
-"""Tables whose files differ in their types, and whose keys differ only in digits that formulas do not read."""
+"""Tables whose files differ in their types or partitions, or whose keys differ in digits that formulas do not read."""
 
 import io
 from decimal import Decimal
 from random import Random
+from urllib.parse import quote
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -32,6 +33,17 @@ QUERIES = [
     "--by={key} --types=big=decimal --reduce=count(*)",
     # A declared float is also the type in which files with different decimals are copied, so the query copies none.
     "--types=m=float,wide=float --where=m>1 --set=x=m+wide --select=id,x",
+]
+# Partition values that need escapes, or that look like another type.
+PARTITION_KEYS = ["a/b=c", "50%", "%41", " ", "Zürich", "01", "1", "true", "2025-01-31"]
+PARTITION_QUERIES = [
+    "--set=missing=is_null(k) --sort=id",
+    '--where=k=="" --sort=id',
+    '--where=k!="a" --sort=id',
+    "--where=is_null(k) --sort=id",
+    '--where=k<"a"||id<9 --sort=k:desc,id',
+    "--by=k --reduce=count(k),sum(id)",
+    '--null-as=k="a" --where=k=="a" --sort=id',
 ]
 
 
@@ -114,4 +126,18 @@ def close_keys(trial: Trial, seed: str) -> None:
         require(len(lines[1:]) == len(expected) or warns, "keys are merged without a warning")
 
 
-CHECKS = {drifting_types: 3 * len(QUERIES), close_keys: 2 * len(CLOSE_KEYS)}
+def partition_values(trial: Trial, seed: str) -> None:
+    """A string column in partition directories gives the output that it gives in one file."""
+    rng, query = Random(seed), PARTITION_QUERIES[int(seed.rsplit("/", 1)[1]) % len(PARTITION_QUERIES)]
+    keys = [rng.choice(["", None, "a", *PARTITION_KEYS]) for _ in range(60)]
+    whole, files = pa.table({"id": range(len(keys)), "k": keys}), {}
+    for key in dict.fromkeys(keys):
+        directory = "__HIVE_DEFAULT_PARTITION__" if key is None else quote(key, safe="")
+        part = pa.table({"id": [n for n, own in enumerate(keys) if own == key]})
+        files |= {name.replace("t/", f"t/k={directory}/"): own for name, own in files_of(Random(seed), [part]).items()}
+    expected, _ = run(trial, files_of(rng, [whole]), query)
+    lines, _ = run(trial, files, query)
+    require(lines == expected, f"{lines} in place of {expected}")
+
+
+CHECKS = {drifting_types: 3 * len(QUERIES), close_keys: 2 * len(CLOSE_KEYS), partition_values: len(PARTITION_QUERIES)}

@@ -124,6 +124,22 @@ def tied_rows(trial: Trial, seed: str) -> None:
     require(ids == expected[:limit], f"the ids are {ids} in place of {expected[:limit]}")
 
 
+def large_limit(trial: Trial, seed: str) -> None:
+    """A limit too large for the shards' thresholds gives the first rows of a stable sort."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    # Long keys fill many runs of the sort, which tightens its threshold between runs.
+    rows, limit, descends = 500_000, 100_001 + rng.randrange(1000), rng.random() < 0.5
+    words = [f"{n:0300}" for n in range(rng.choice([7, 5000]))]
+    codes = rng.choices([None, *range(len(words))], k=rows)
+    table = pa.table({"id": range(rows), "k": pa.DictionaryArray.from_arrays(pa.array(codes, pa.int32()), words)})
+    out = io.BytesIO()
+    pq.write_table(table, out)
+    query = f"--sort=k{':desc' * descends} --limit={limit} --select=id"
+    ids = [row["id"] for row in rows_of(trial, {"t.parquet": out.getvalue()}, query, on_cluster=number % 2 == 1)]
+    present = {n: code for n, code in enumerate(codes) if code is not None}
+    require(ids == sorted(present, key=present.__getitem__, reverse=descends)[:limit], "the ids differ from Python's")
+
+
 def nested_pruning(trial: Trial, seed: str) -> None:
     """A filter that rules out row groups leaves the nested cells of the other rows unchanged."""
     rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
@@ -166,6 +182,7 @@ def computed_pruning(trial: Trial, seed: str) -> None:
 CHECKS = {
     latest_rows: len(SELECTIONS) * len(LAYOUTS),
     tied_rows: len(TIED_KEYS),
+    large_limit: 2,
     nested_pruning: 4,
     computed_pruning: len(COMPUTED_CONDITIONS),
 }
