@@ -170,6 +170,11 @@ async fn explained(session: &Session, mut failure: Failure, spec: &JobSpec, tabl
         if failure.message.contains("takes a string") {
             failure.hint = failure.hint.or_else(|| table.dates_as_text(&words_of(spec)));
         }
+        failure.hint = failure.hint.or_else(|| match failure.code.as_deref()? {
+            "not_a_number" if failure.message.contains("is a string") => table.strings_as_numbers(&words_of(spec)),
+            "unknown_variable" => table.later_keys(),
+            _ => None,
+        });
     }
     if failure.exit == Exit::Evaluation && table.local_file().is_some() {
         let (table, message) = (table.local(&session.planner.config), failure.message.clone());

@@ -696,8 +696,11 @@ impl<'a> Findings<'a> {
                 if !may_accept(operator, left, right) && left != TypeSet::NONE && right != TypeSet::NONE {
                     let hint = moment_hint(left, right, is_sum);
                     let (left, right) = (left.describe(), right.describe());
-                    let wanted =
-                        if is_sum { "two numbers or two strings" } else { "two numbers, strings, dates or timestamps" };
+                    let wanted = if is_sum {
+                        "two numbers or two strings"
+                    } else {
+                        "two numbers, two strings, two dates or two timestamps"
+                    };
                     self.fail(token, format!("{sign} takes {wanted}, not {left} and {right}{hint}"));
                     return TypeSet::ANY;
                 }

@@ -25,6 +25,8 @@ const OTHER_KINDS: [(usize, &[u8], &str); 14] = [
     (0, b"<?xml", "an XML document, not a table"),
     (0, b"<!doctype html", "a web page, not a table; has a download failed?"),
 ];
+const DAMAGED_COLUMNAR: &str = "not a Parquet or Arrow file, despite its extension; is its start damaged?";
+const UNKNOWN_BINARY: &str = "neither text nor a columnar file; if it is UTF-16, give --encoding utf-16le";
 
 /// Returns the format of a file that begins with the uncompressed bytes `head`, or a description of what else it is.
 pub(crate) fn detect_format(extension: &str, head: &[u8]) -> Result<TableFormat, &'static str> {
@@ -34,6 +36,8 @@ pub(crate) fn detect_format(extension: &str, head: &[u8]) -> Result<TableFormat,
         _ if head.starts_with(b"ARROW1") || is_arrow_stream(head) => TableFormat::Arrow,
         _ if text.starts_with(b"{\"") => TableFormat::Ndjson,
         _ if let Some(kind) = other_kind(head) => return Err(kind),
+        Some(format) if format.is_columnar() && is_binary(head) => return Err(DAMAGED_COLUMNAR),
+        _ if is_binary(head) => return Err(UNKNOWN_BINARY),
         Some(format) => format,
         None if text.starts_with(b"{") => TableFormat::Ndjson,
         None => TableFormat::Csv,
@@ -80,9 +84,9 @@ pub fn format_of_extension(extension: &str) -> Option<TableFormat> {
 /// If the first bytes show that a file is not a supported table, returns a description of the file with advice.
 fn other_kind(head: &[u8]) -> Option<&'static str> {
     let has = |at: usize, mark: &[u8]| head.get(at..at + mark.len()).is_some_and(|own| own.eq_ignore_ascii_case(mark));
-    let known = OTHER_KINDS.iter().find(|(at, mark, _)| has(*at, mark)).map(|(.., kind)| *kind);
-    let is_binary = || head.iter().take_while(|byte| **byte != b'\n').any(|byte| *byte == 0);
-    known.or_else(|| {
-        is_binary().then_some("neither text nor a columnar file; if it is UTF-16, give --encoding utf-16le")
-    })
+    OTHER_KINDS.iter().find(|(at, mark, _)| has(*at, mark)).map(|(.., kind)| *kind)
+}
+
+fn is_binary(head: &[u8]) -> bool {
+    head.iter().take_while(|byte| **byte != b'\n').any(|byte| *byte == 0)
 }

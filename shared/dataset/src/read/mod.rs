@@ -45,6 +45,7 @@ use crate::temporary::is_memory_file;
 use many::InferredTable;
 use parking_lot::Mutex;
 use part::{PartReader, ReadyPart};
+use quipu_calc::ordering::formula_of;
 use quipu_calc::table::dataset::{DatasetIndex, given_type};
 use quipu_calc::table::{self, ColumnRole, NOTES_MAX, TableWarning};
 use quipu_node::config::Config;
@@ -95,6 +96,8 @@ pub struct OpenDataset {
     /// Indexes of the columns that have no explicit type and no value in the sampled rows.
     pub empty: Vec<usize>,
     pub(crate) has_rows: bool,
+    /// Whether the schema was inferred from all rows.
+    is_whole: bool,
     /// Messages about what was detected or guessed while the files were read.
     pub notes: Vec<String>,
     /// The subset of `notes` that warn that the job's result may not be what the user intends.
@@ -220,6 +223,7 @@ impl OpenDataset {
             schema,
             empty,
             has_rows: inferred.rows_seen > 0,
+            is_whole: inferred.is_whole,
             notes,
             warnings,
             advisories,
@@ -365,6 +369,22 @@ impl OpenDataset {
         let column = named.find(|column| matches!(column.ty, ColumnType::Date | ColumnType::Timestamp))?;
         let (name, ty) = (&column.variable, column.ty.name());
         (!self.schema.format.is_columnar()).then(|| format!("{name} is a {ty}; --types {name}=string reads it as text"))
+    }
+
+    /// If a column named in `words` holds strings, returns a hint on how to convert them to numbers.
+    pub fn strings_as_numbers(&self, words: &BTreeSet<String>) -> Option<String> {
+        let is_named = |column: &&TableColumn| column.ty == ColumnType::String && words.contains(&column.variable);
+        let mut named = self.schema.columns.iter().filter(is_named);
+        // With several such columns, the one that was reduced is unknown.
+        let (Some(column), None) = (named.next(), named.next()) else { return None };
+        let name = formula_of(&column.variable);
+        Some(format!("{name} is a string; if it holds numbers, number({name}) converts them"))
+    }
+
+    /// Returns a hint on how to declare a column, if the table is JSON and may have keys that were not sampled.
+    pub fn later_keys(&self) -> Option<String> {
+        let hint = "the columns are the keys of the first rows; declare a later key with --types, as in NAME=int";
+        (self.schema.format == TableFormat::Ndjson && !self.is_whole).then(|| hint.to_owned())
     }
 
     /// Returns the names of the table's files and objects, as messages show them.

@@ -89,6 +89,7 @@ impl Inferred {
 
     /// Warns if the `texts` of a partition column of strings are all numbers or timestamps, and the job orders or
     /// compares them with another outcome than their values would have. `kept` are the texts that the filter leaves.
+    /// Booleans get only a hint, for a job that fails.
     pub fn warn_of_text_key(
         &mut self,
         column: &TableColumn,
@@ -97,6 +98,11 @@ impl Inferred {
         comparisons: &[LiteralComparison],
     ) {
         let Some(first) = texts.first() else { return };
+        if texts.iter().all(|text| text.eq_ignore_ascii_case("true") || text.eq_ignore_ascii_case("false")) {
+            let name = &column.variable;
+            let hint = format!("partition column {name:?} is a string; --types {name}=boolean converts it");
+            return self.sample.hints.push((name.clone(), hint));
+        }
         let ty =
             if MomentKind::from_cell(first.as_bytes()).is_some() { ColumnType::Timestamp } else { ColumnType::Float };
         let parse = |text: &str| match ty {
