@@ -176,15 +176,16 @@ impl Views {
         context: &ProbeContext,
     ) -> Option<StorageProblem> {
         let (own, others): (Vec<_>, Vec<_>) = self.views.iter().partition(|view| view.nodes.contains(&node));
-        let others = match choice {
+        let other = match choice {
             ViewChoice::Chosen(view) if view.nodes.contains(&node) => return None,
             ViewChoice::TooEarly => return None,
-            ViewChoice::Chosen(view) => view.nodes.clone(),
-            ViewChoice::Undecided => others.iter().flat_map(|view| view.nodes.iter().copied()).collect(),
+            ViewChoice::Chosen(view) => Some(view),
+            // Only one view is named, because a list of nodes suggests that they share their storage.
+            ViewChoice::Undecided => others.into_iter().max_by_key(|view| (view.rank(), view.nodes.len())),
         };
         Some(match own.first().map(|view| &view.standing) {
             Some(Standing::Unmounted(point)) => StorageProblem::Unmounted(point.clone()),
-            _ if !others.is_empty() => StorageProblem::Separate(names(&others, context)),
+            _ if let Some(other) = other => StorageProblem::Separate(names(&other.nodes, context)),
             Some(Standing::Replaced) => StorageProblem::Replaced,
             _ => StorageProblem::Unconfirmed,
         })

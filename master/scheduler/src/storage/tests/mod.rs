@@ -113,6 +113,12 @@ fn job_fails_if_two_workers_disagree_about_the_storage() {
 }
 
 #[test]
+fn nodes_are_named_together_only_if_they_share_storage() {
+    let mut world = without_master(&[Site::on(1), Site::on(2), Site::on(SHARED)]);
+    assert_refused(&mut world, &format!("worker w1 cannot use {DIR}: it sees other storage there than worker w3;"));
+}
+
+#[test]
 fn job_fails_if_most_workers_are_not_on_the_recorded_mount() {
     assert_refused(&mut with_history(&[Site::on(SHARED), Site::on(1), Site::on(1)]), "other storage");
 }
