@@ -48,7 +48,7 @@ TABLE_COLUMNS = ["{day} + {qty}", "{amount} * 2", "if({paid}, {amount}, -{amount
 TABLE_COLUMNS += [
     "eomonth({day}, {qty})", "from_unix_time(unix_time({at}) + 1)", "ceiling({amount}, 0.25) - rounddown({amount}, 1)",
     'date_format({day}, "week %V of %G")', 'trunc({at}, "year")', 'part(str({day}), "-", -2)',
-    'date_format({at}, "%Y-%m")',
+    'date_format({at}, "%Y-%m")', "eomonth({at})",
 ]  # fmt: skip
 AGGREGATES = [
     "sum({qty})", "mean({price})", "count({price})", "max({g})", "median({price})", "distinct({qty})", "first({g})",

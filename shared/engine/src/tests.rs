@@ -586,10 +586,10 @@ fn memoised_calls_match_the_tree_evaluator() {
 }
 
 #[test]
-fn timestamps_are_formatted_as_by_the_tree_evaluator_for_every_specifier() {
+fn calls_on_the_date_of_a_timestamp_match_the_tree_evaluator() {
     let block = block(100, true);
-    for letter in ('A'..='Z').chain('a'..='z') {
-        let text = format!(r#"date_format(at, "%%H %{letter} %-{letter}")"#);
+    let formats = ('A'..='Z').chain('a'..='z').map(|letter| format!(r#"date_format(at, "%%H %{letter} %-{letter}")"#));
+    for text in formats.chain(["eomonth(at)", "eomonth(at, -13)", "eomonth(at, 96000)"].map(String::from)) {
         let case = Case::new(&text, &[], &[TierChoice::Interpreter]);
         let (choice, plan) = &case.plans[0];
         let mut values = Values::default();

@@ -1,9 +1,11 @@
-//! Converts between strings and other values without allocating. A row that this module declines is computed by the
-//! function's body, which defines the result and all errors.
+//! Converts between strings, Unix times and other values without allocating. A row that this module declines is computed
+//! by the function's body, which defines the result and all errors.
 
 use super::{CallArgument, TextLanes, TextLimits};
 use quipu_formula::{FUNCTIONS, ValueRef};
-use quipu_kernel::calendar::{write_day, write_moment};
+use quipu_ir::RegisterType;
+use quipu_kernel::calendar::{DateUnit, write_day, write_moment};
+use quipu_spec::calendar::TIMESTAMPS;
 use std::fmt::Write;
 
 /// The longest string that is parsed here.
@@ -112,12 +114,48 @@ pub(super) fn number_parser<'a>(
     })
 }
 
+/// For `unix_time` of timestamps or `from_unix_time` of ints, with a constant resolution, returns a function from a row to
+/// the bits of its result.
+pub(super) fn unix_time_converter<'a>(
+    function: u16,
+    arguments: &[CallArgument<'a>],
+) -> Option<impl Fn(usize) -> Option<u64> + use<'a>> {
+    let (to_count, values, resolution) = match (FUNCTIONS[usize::from(function)].name, arguments) {
+        ("unix_time", [CallArgument::Bits(RegisterType::Timestamp, values), rest @ ..]) => (true, *values, rest),
+        ("from_unix_time", [CallArgument::Bits(RegisterType::Int, values), rest @ ..]) => (false, *values, rest),
+        _ => return None,
+    };
+    let unit = match resolution {
+        [] => DateUnit::Second,
+        [CallArgument::Text(TextLanes::All(name))] => DateUnit::named(name)?,
+        _ => return None,
+    };
+    Some(move |row| {
+        let value = values.at(row).cast_signed();
+        let convert = |length: i64| {
+            if to_count {
+                Some(value.div_euclid(length))
+            } else {
+                value.checked_mul(length).filter(|moment| TIMESTAMPS.contains(moment))
+            }
+        };
+        // Each arm has a constant divisor, which compiles to a multiplication.
+        let converted = match unit {
+            DateUnit::Second => convert(1_000_000),
+            DateUnit::Millisecond => convert(1_000),
+            DateUnit::Microsecond => convert(1),
+            _ => None,
+        };
+        converted.map(i64::cast_unsigned)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::lanes::{DecimalLanes, Lanes};
     use quipu_formula::function_index;
-    use quipu_ir::{BodyCall, RegisterType};
+    use quipu_ir::BodyCall;
     use quipu_spec::decimal::Decimal;
     use quipu_spec::job::Scalar;
 
@@ -164,6 +202,27 @@ mod tests {
                     } else {
                         assert!(out.is_empty() && (!is_plain || fuel < 120 || text_bytes < 120));
                     }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn unix_times_agree_with_the_bodies() {
+        let ends = [*TIMESTAMPS.start(), *TIMESTAMPS.end(), 0].map(|end| [end, end / 1_000, end / 1_000_000]);
+        let ints = ends.as_flattened().iter().flat_map(|end| end - 1..=end + 1).chain([i64::MIN, i64::MAX]);
+        for (name, ty) in [("unix_time", RegisterType::Timestamp), ("from_unix_time", RegisterType::Int)] {
+            let function = function_index(name).unwrap() as u16;
+            for int in ints.clone() {
+                for resolution in [None, Some("second"), Some("millisecond"), Some("microsecond"), Some("day")] {
+                    let value = CallArgument::Bits(ty, Lanes::All(int.cast_unsigned()));
+                    let arguments = Vec::from_iter([value].into_iter().chain(resolution.map(text)));
+                    let expected = match by_body(function, &arguments, (0, 0)) {
+                        Some(Scalar::Int(int) | Scalar::Timestamp(int)) => Some(int.cast_unsigned()),
+                        _ => None,
+                    };
+                    let converted = unix_time_converter(function, &arguments).unwrap()(0);
+                    assert_eq!(converted, expected, "{name}({int}, {resolution:?})");
                 }
             }
         }

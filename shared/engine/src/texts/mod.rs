@@ -12,7 +12,7 @@ pub(super) use entries::EntryResults;
 pub(super) use memo::Memo;
 
 use super::lanes::{DecimalLanes, Lanes};
-use conversions::{TextTemplate, number_parser};
+use conversions::{TextTemplate, number_parser, unix_time_converter};
 use foldhash::fast::RandomState;
 use quipu_formula::ValueRef;
 use quipu_ir::{BodyCall, Comparison, ExpensiveFunction, RegisterType, TextTest};
@@ -279,6 +279,9 @@ fn call_body(function: u16, arguments: &[CallArgument<'_>], rows: &mut CallRows<
         }
         Target::Decimal(out) => {
             rows.values(out, |row| if let Scalar::Decimal(decimal) = value(row)? { Some(decimal) } else { None });
+        }
+        Target::Bits(ty, out) if let Some(convert) = unix_time_converter(function, arguments) => {
+            rows.values(out, |row| convert(row).or_else(|| bits_of(ty, &value(row)?)));
         }
         Target::Bits(ty, out) => {
             let parser = number_parser(function, arguments);

@@ -31,17 +31,19 @@ impl Lowerer<'_> {
         if let Some(info) = self.formula.function(name).filter(|info| info.takes_tables) {
             return self.call_with_tables(info, nodes);
         }
-        let formats_date = self.formula.function(name).is_some_and(|info| info.name == "date_format")
-            && matches!(nodes, [_, pattern] if self.text(pattern).is_some_and(|text| has_only_date_fields(&text)));
+        let reads_only_date = match (self.formula.function(name).map(|info| info.name), nodes) {
+            (Some("date_format"), [_, pattern]) => self.text(pattern).is_some_and(|text| has_only_date_fields(&text)),
+            (name, _) => name == Some("eomonth"),
+        };
         let mut arguments = Vec::with_capacity(nodes.len());
         for node in nodes {
             arguments.push(self.value(node)?);
         }
         self.strictly(&arguments, |this, registers| match *registers {
             // Dates repeat far more often than timestamps, so the engine can memoise the call.
-            [value, pattern] if formats_date && this.ty(value) == RegisterType::Timestamp => {
+            [value, ref rest @ ..] if reads_only_date && this.ty(value) == RegisterType::Timestamp => {
                 let date = this.date_from(&[value])?;
-                this.function(name, &[date, pattern])
+                this.function(name, &[&[date], rest].concat())
             }
             _ => this.function(name, registers),
         })
