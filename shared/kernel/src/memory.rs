@@ -24,7 +24,7 @@ pub trait KeptMemory: std::fmt::Debug + Send + Sync {
     fn release(&self);
 }
 
-/// How far a budget grows for a table with many columns. By default, it does not grow.
+/// How far a budget grows for a table with many columns, or for wide groups. By default, it does not grow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BudgetGrowth {
     /// The number of concurrent runs.
@@ -37,6 +37,8 @@ pub struct BudgetGrowth {
 #[derive(Debug)]
 pub struct RunMemory {
     budget: Arc<ByteBudget>,
+    /// The size of the budget before it has grown.
+    initial_bytes: u64,
     growth: BudgetGrowth,
     /// Each run holds this lock for reading. A run that needs the whole budget holds it for writing.
     runs: RwLock<()>,
@@ -55,15 +57,26 @@ impl RunMemory {
         Self::growing(budget, BudgetGrowth::default())
     }
 
-    /// Like [`Self::new`], for a budget that [`Self::fit_columns`] may raise.
+    /// Like [`Self::new`], for a budget that [`Self::fit_columns`] and [`Self::fit_slots`] may raise.
     pub fn growing(budget: Arc<ByteBudget>, growth: BudgetGrowth) -> Arc<Self> {
-        Arc::new(Self { budget, growth, runs: RwLock::default(), kept: Mutex::default() })
+        Arc::new(Self { initial_bytes: budget.max(), budget, growth, runs: RwLock::default(), kept: Mutex::default() })
     }
 
     /// Raises the budget, as far as it may grow, to what all slots and their output need for this many columns.
     pub fn fit_columns(&self, columns: usize) {
         let needed = (COLUMN_BYTES * (u64::from(self.growth.slots) + 1)).saturating_mul(columns as u64);
         self.budget.raise_max(needed.min(self.growth.bytes_max));
+    }
+
+    /// Raises the budget to its initial size plus `bytes` for each slot. Returns false, and changes nothing, if it may not
+    /// grow that far.
+    pub fn fit_slots(&self, bytes: u64) -> bool {
+        let needed = self.initial_bytes.saturating_add(bytes.saturating_mul(self.growth.slots.into()));
+        let fits = needed <= self.growth.bytes_max;
+        if fits {
+            self.budget.raise_max(needed);
+        }
+        fits
     }
 
     /// Returns the budget.
@@ -174,6 +187,14 @@ mod tests {
         assert_eq!(memory.resize(&mut charge, 101).expect_err("full").wanted, 11);
         memory.resize(&mut charge, 10).expect("within the budget");
         assert_eq!(memory.budget().used(), 10);
+    }
+
+    #[test]
+    fn budget_grows_for_all_slots_or_not_at_all() {
+        let memory = RunMemory::growing(ByteBudget::new("memory", 100), BudgetGrowth { slots: 2, bytes_max: 200 });
+        for (bytes, expected) in [(51, (false, 100)), (20, (true, 140)), (20, (true, 140)), (50, (true, 200))] {
+            assert_eq!((memory.fit_slots(bytes), memory.budget().max()), expected);
+        }
     }
 
     #[test]

@@ -11,6 +11,8 @@ const INT: u8 = 0;
 const FLOAT: u8 = 1;
 const STRING: u8 = 3;
 const EMPTY: u8 = 4;
+const DATE: u8 = 5;
+const TIMESTAMP: u8 = 6;
 const DECIMAL: u8 = 7;
 
 /// Appends the value in a row of `column`.
@@ -33,6 +35,23 @@ pub(super) fn put_cell(out: &mut Vec<u8>, column: &Column, row: usize) {
         }
         _ => put(out, &InputCell::from(column.get(row))),
     }
+}
+
+/// Appends a cell that a state holds.
+#[inline(always)]
+pub(super) fn put_input_cell(out: &mut Vec<u8>, cell: &InputCell) {
+    let (tag, int) = match *cell {
+        InputCell::Int(int) => (INT, int),
+        InputCell::Date(days) => (DATE, days),
+        InputCell::Timestamp(microseconds) => (TIMESTAMP, microseconds),
+        InputCell::Float(bits) => {
+            out.push(FLOAT);
+            return put_count(out, bits);
+        }
+        _ => return put(out, cell),
+    };
+    out.push(tag);
+    put_int(out, int);
 }
 
 /// Appends a string cell.
@@ -74,6 +93,8 @@ pub(super) fn take_cell(bytes: &mut &[u8]) -> Option<InputCell> {
     let (tag, mut rest) = bytes.split_first()?;
     let cell = match *tag {
         INT => InputCell::Int(take_int(&mut rest)?),
+        DATE => InputCell::Date(take_int(&mut rest)?),
+        TIMESTAMP => InputCell::Timestamp(take_int(&mut rest)?),
         FLOAT => InputCell::Float(take_count(&mut rest)?),
         DECIMAL => match take_int(&mut rest) {
             Some(units) => InputCell::Decimal(Decimal::new(units.into(), *rest.split_off_first()?)?),
@@ -115,6 +136,18 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn held_cells_have_the_postcard_encoding(int in any::<i64>(), shift in 0..64_u32) {
+            use InputCell::{Boolean, Date, Float, Int, Timestamp};
+            let int = int >> shift;
+            for cell in [Int(int), Date(int), Timestamp(int), Float(int.cast_unsigned()), Boolean(int < 0)] {
+                let mut bytes = Vec::new();
+                put_input_cell(&mut bytes, &cell);
+                prop_assert_eq!(&bytes, &postcard::to_stdvec(&cell).unwrap());
+                prop_assert_eq!(take_cell(&mut &bytes[..]), Some(cell));
+            }
+        }
+
         #[test]
         fn cells_have_the_postcard_encoding(int in any::<i64>(), shift in 0..64_u32, text in ".{0,9}", null in 0..9_usize) {
             let int = int >> shift;

@@ -3,6 +3,7 @@
 use crate::radix::sort_words;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use smallvec::SmallVec;
 
 pub(super) const SIGN: u64 = 1 << 63;
 
@@ -98,7 +99,7 @@ pub(super) fn take_int(bytes: &mut &[u8]) -> Option<i64> {
 }
 
 /// Consumes a varint from the front of `bytes`, and adds it to `count`.
-#[inline]
+#[inline(always)]
 pub(super) fn absorb_count(count: &mut u64, bytes: &mut &[u8]) -> Option<()> {
     *count = count.checked_add(take_count(bytes)?).filter(|sum| *sum < SIGN)?;
     Some(())
@@ -137,18 +138,21 @@ pub(super) fn fill_slice<'a>(mut out: &'a mut [u8], slice: &[u8]) -> &'a mut [u8
     rest
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn take_slice<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = usize::try_from(take_count(bytes)?).ok()?;
     bytes.split_off(..len)
 }
 
+/// A temporary copy of a state's words. Most groups of a job with many groups are small enough to need no allocation.
+pub(super) type Words = SmallVec<[u64; 16]>;
+
 /// Sorts `words`, and appends them to `out` after their total length in bytes.
-pub(super) fn put_sorted(out: &mut Vec<u8>, mut words: Vec<u64>) {
-    sort_words(&mut words);
-    put_count(out, size_of_val(&*words) as u64);
+pub(super) fn put_sorted(out: &mut Vec<u8>, words: &mut [u64]) {
+    sort_words(words);
+    put_count(out, size_of_val(words) as u64);
     let start = out.len();
-    out.resize(start + size_of_val(&*words), 0);
+    out.resize(start + size_of_val(words), 0);
     out[start..].as_chunks_mut().0.iter_mut().zip(words).for_each(|(bytes, word)| *bytes = word.to_le_bytes());
 }
 

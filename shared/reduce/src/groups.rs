@@ -6,12 +6,13 @@
 
 mod direct;
 mod exchange;
+mod key_list;
 mod key_numbers;
 mod keys;
-mod long;
 mod recent;
 mod rows;
 mod runs;
+mod slots;
 mod table;
 
 pub use exchange::{
@@ -30,10 +31,12 @@ use super::limits::{PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
 use super::prefetch::{ROWS_AHEAD, prefetch_ends};
 use super::{ReduceError, parse};
 use bytes::Bytes;
+use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, RowFormat};
 use runs::{RangeGroups, RunEntry, RunWriter, SortedRun, entries_of, for_ranges, sampled_groups};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 use std::sync::Arc;
 use table::KeyTable;
 
@@ -42,6 +45,12 @@ pub(super) const GROUPS: u8 = 0xf2;
 /// Memory limit for the groups of one shard. A shard that exceeds it ends after the current block, and its remaining
 /// rows go to a new shard.
 const SHARD_BYTES_MAX: u64 = 32 << 20;
+/// The higher limit for groups with wide states, such as those of many aggregates, if the budget can grow. So few of them
+/// fit in the usual limit that a shard would end before most keys repeat.
+const WIDE_SHARD_BYTES_MAX: u64 = 96 << 20;
+/// The numbers of groups that get the higher limit. Fewer are large because they keep their rows' values, which a longer
+/// shard does not shrink. With more, cache misses cost what the shorter runs save.
+const WIDE_GROUPS: Range<usize> = 20_000..300_000;
 /// Sorted runs are left unmerged while their number and their total size stay within these two limits.
 const RUNS_MAX: usize = 512;
 const UNMERGED_BYTES_MIN: usize = 16 << 20;
@@ -233,6 +242,13 @@ impl GroupReducers {
 
     pub(super) fn is_full(&self) -> bool {
         self.memory_bytes() > SHARD_BYTES_MAX
+    }
+
+    /// Returns whether a full shard continues, and raises the budget of `memory` if it does.
+    pub(super) fn may_continue(&self, memory: &RunMemory) -> bool {
+        WIDE_GROUPS.contains(&self.table.len())
+            && self.memory_bytes() <= WIDE_SHARD_BYTES_MAX
+            && memory.fit_slots(WIDE_SHARD_BYTES_MAX - SHARD_BYTES_MAX)
     }
 
     pub(super) fn may_take_passes(&self) -> bool {
@@ -433,7 +449,7 @@ impl GroupReducers {
         {
             return out(&only.read_all()?);
         }
-        let merge = |groups: RangeGroups<'_, '_>| {
+        let merge = |groups: &mut RangeGroups<'_>| {
             let (mut states, mut bytes, mut part) = (self.plan.accumulators(1), Vec::new(), Vec::new());
             for entries in groups {
                 if let [only] = entries {
@@ -479,7 +495,7 @@ impl GroupReducers {
 
     /// Returns the initial reducers of the next pass over the rows, if that pass is needed.
     pub(super) fn next_pass(&self) -> Result<Option<Self>, ReduceError> {
-        let look = |groups: RangeGroups<'_, '_>| {
+        let look = |groups: &mut RangeGroups<'_>| {
             let (mut states, mut bytes) = (self.plan.accumulators(1), Vec::new());
             let (mut part, mut is_wanted) = (Vec::new(), false);
             for entries in groups {

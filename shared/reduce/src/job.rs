@@ -3,6 +3,7 @@
 use super::groups::{GROUPS, GroupReducers};
 use super::partial::ReductionRepr;
 use super::{ReduceError, ReducerSet, parse};
+use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
 use serde::{Deserialize, Serialize};
@@ -297,6 +298,11 @@ impl JobReducers {
             Self::Groups(groups) => groups.is_full(),
             Self::Further(_, inner) => inner.is_full(),
         }
+    }
+
+    /// Like [`Self::is_full`], with a higher limit for wide groups if the budget of `memory` can grow for them.
+    pub fn ends_shard(&mut self, memory: &RunMemory) -> bool {
+        self.groups().is_some_and(|groups| groups.is_full() && !groups.may_continue(memory))
     }
 
     /// Returns the reducers of the current pass.

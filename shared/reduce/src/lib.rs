@@ -64,4 +64,4 @@ pub use limits::{DISTINCT_EXACT_MAX, REDUCTIONS_MAX};
 pub use numbered::NumberedGroups;
 pub use parse::{aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name, split_list};
 pub use parse::{check_aggregates, is_reduction, median_option, ranked_rows, split_name};
-pub use set::ReducerSet;
+pub use set::{ReducerSet, takes};

@@ -37,12 +37,10 @@ pub(super) fn prefetch_at<T>(all: &[T], index: usize) {
     prefetch_line(first.wrapping_add(size_of::<T>().saturating_sub(1)));
 }
 
-/// Prefetches two cache lines of a hash table from a slot on, because linear probing often continues into the second.
+/// Like [`prefetch_at`], for elements that never cross a cache line.
 #[inline(always)]
-pub(super) fn prefetch_probes<T>(slots: &[T], index: usize) {
-    let first = slots.as_ptr().wrapping_add(index).addr();
-    prefetch_line(first);
-    prefetch_line(first.wrapping_add(CACHE_LINE_BYTES));
+pub(super) fn prefetch_aligned<T>(all: &[T], index: usize) {
+    prefetch_line(all.as_ptr().wrapping_add(index).addr());
 }
 
 /// Prefetches the first and the last of `bytes`.

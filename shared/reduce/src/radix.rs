@@ -76,11 +76,53 @@ fn distribute(from: &[u64], to: &mut [u64], counts: &mut [u32], digit: impl Fn(u
 ///
 /// Words sort several times faster than anything else. So each key is reduced to a word that holds the first bits in
 /// which any keys differ, followed by the key's index. Keys that tie are sorted again by their next bytes.
-pub(super) fn sorted_indexes<'a>(count: usize, key: impl Fn(usize) -> &'a [u8]) -> impl Iterator<Item = usize> {
+pub(super) fn sorted_indexes<'a>(count: usize, key: impl Fn(usize) -> &'a [u8]) -> Vec<usize> {
+    indexes_by(count, |words, index_mask| sort_by_keys(words, index_mask, (0, 0), &key))
+}
+
+/// Like [`sorted_indexes`], for keys that are numbers.
+pub(super) fn sorted_short_indexes(count: usize, key: impl Fn(usize) -> u128) -> Vec<usize> {
+    indexes_by(count, |words, index_mask| sort_by_numbers(words, index_mask, &key))
+}
+
+/// Returns `count` indexes in the order of `sort`, which gets them as words, and the mask of the bits that it must keep.
+fn indexes_by(count: usize, sort: impl FnOnce(&mut [u64], u64)) -> Vec<usize> {
     let index_mask = count.next_power_of_two() as u64 - 1;
     let mut words = Vec::from_iter(0..count as u64);
-    sort_by_keys(&mut words, index_mask, (0, 0), &key);
-    words.into_iter().map(move |word| (word & index_mask) as usize)
+    sort(&mut words, index_mask);
+    words.into_iter().map(|word| (word & index_mask) as usize).collect()
+}
+
+/// Sorts words by the numbers whose indexes they end with.
+fn sort_by_numbers(words: &mut [u64], index_mask: u64, key: &impl Fn(usize) -> u128) {
+    let number = |word: &u64| key((word & index_mask) as usize);
+    if words.len() < PACKED_KEYS_MIN {
+        return words.sort_unstable_by_key(number);
+    }
+    let first = number(&words[0]);
+    let mut differing = words.iter().fold(0, |bits, word| bits | number(word) ^ first);
+    // Each field is a run of differing bits within one half of the numbers: whether that is the high half, the rotation
+    // that moves the bits to their position in the word, and their mask there.
+    let (mut fields, mut used) = (Vec::new(), 0);
+    while differing != 0 && used < index_mask.leading_zeros() {
+        let start = differing.leading_zeros();
+        let width = (differing << start).leading_ones().min(64 - start % 64).min(index_mask.leading_zeros() - used);
+        fields.push((start < 64, start.wrapping_sub(used), !(u64::MAX >> width) >> used));
+        differing &= u128::MAX.unbounded_shr(start + width);
+        used += width;
+    }
+    for word in words.iter_mut() {
+        let own = number(word);
+        *word = fields.iter().fold(*word & index_mask, |word, &(is_high, rotation, mask)| {
+            word | (if is_high { own >> 64 } else { own } as u64).rotate_left(rotation) & mask
+        });
+    }
+    sort_words(words);
+    if differing != 0 {
+        for tied in words.chunk_by_mut(|a, b| a ^ b <= index_mask).filter(|tied| tied.len() > 1) {
+            sort_by_numbers(tied, index_mask, key);
+        }
+    }
 }
 
 /// Sorts words by the keys whose indexes they end with. The keys agree in their first `depth` bytes.
@@ -171,9 +213,9 @@ fn window(key: &[u8]) -> [u64; WINDOW_BYTES / 8] {
 
 #[cfg(test)]
 mod tests {
-    use super::{sort_words, sorted_indexes};
+    use super::{sort_words, sorted_indexes, sorted_short_indexes};
     use proptest::collection::vec;
-    use proptest::prelude::{any, prop_assert, proptest};
+    use proptest::prelude::{Strategy, any, prop_assert, proptest};
 
     #[test]
     fn keys_beyond_the_cache_sort_like_their_bytes() {
@@ -181,7 +223,12 @@ mod tests {
         let keys = Vec::from_iter((0..=super::CACHED_KEYS_MAX as usize).map(key));
         let mut expected = Vec::from_iter(&keys);
         expected.sort_unstable();
-        assert!(sorted_indexes(keys.len(), |index| keys[index].as_bytes()).map(|index| &keys[index]).eq(expected));
+        assert!(
+            sorted_indexes(keys.len(), |index| keys[index].as_bytes())
+                .into_iter()
+                .map(|index| &keys[index])
+                .eq(expected)
+        );
     }
 
     proptest! {
@@ -211,7 +258,23 @@ mod tests {
             let keys = Vec::from_iter(ends.iter().map(key));
             let mut expected = Vec::from_iter(&keys);
             expected.sort_unstable();
-            prop_assert!(sorted_indexes(keys.len(), |index| &keys[index]).map(|index| &keys[index]).eq(expected));
+            let order = sorted_indexes(keys.len(), |index| &keys[index]);
+            prop_assert!(order.into_iter().map(|index| &keys[index]).eq(expected));
+        }
+
+        #[test]
+        fn packed_numbers_sort_like_the_numbers(
+            stems in vec(any::<u128>(), 1..5),
+            mask in proptest::prop_oneof![any::<u128>(), (0..128_u32).prop_map(|shift| u128::MAX << shift)],
+            shift in 0..128_u32,
+            ends in vec(any::<u128>(), 0..700),
+        ) {
+            let key = |(row, end): (usize, &u128)| stems[row % stems.len()] ^ (end & mask) >> shift;
+            let keys = Vec::from_iter(ends.iter().enumerate().map(key));
+            let mut expected = keys.clone();
+            expected.sort_unstable();
+            let order = sorted_short_indexes(keys.len(), |index| keys[index]);
+            prop_assert!(order.into_iter().map(|index| keys[index]).eq(expected));
         }
     }
 }

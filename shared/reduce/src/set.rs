@@ -586,7 +586,7 @@ fn has_block_aggregator(reduction: &Reduction) -> bool {
 }
 
 /// Returns whether a reduction accepts values of type `ty`. Where numbers are expected, booleans are 0 and 1.
-pub(super) fn takes(reduction: &Reduction, ty: ColumnType) -> bool {
+pub fn takes(reduction: &Reduction, ty: ColumnType) -> bool {
     use Reduction as R;
     match (reduction, ty) {
         (R::Count | R::First | R::Last | R::Distinct, _) => true,

@@ -605,7 +605,7 @@ impl<'a> Shard<'a> {
                     rows_left = self.task.range.end - (block.first_row + len);
                     break;
                 }
-            } else if self.reducers.as_ref().is_some_and(JobReducers::is_full) {
+            } else if self.reducers.as_mut().is_some_and(|reducers| reducers.ends_shard(self.task.memory)) {
                 let next = if is_scanned {
                     range.start + self.rows.next_multiple_of(BLOCK_ROWS)
                 } else {

@@ -5,9 +5,10 @@
 
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
-use crate::encoding::{ordered_bits, put_slice, put_sorted, take_slice, take_words};
+use crate::encoding::{Words, ordered_bits, put_slice, put_sorted, take_slice, take_words};
 use crate::key_column::decimal_key;
 use crate::limits::DISTINCT_EXACT_MAX;
+use crate::prefetch::prefetch_aligned;
 use crate::radix::sort_words;
 use quipu_spec::block::{Column, Texts};
 use quipu_spec::job::{Reduction, Scalar};
@@ -77,25 +78,24 @@ impl SeenValues {
 
     /// Removes duplicates, and switches to HyperLogLog registers if too many hashes remain.
     fn settle(&mut self) {
-        sort_words(&mut self.hashes);
-        // Unlike `Vec::dedup`, this loop has no unpredictable branch.
-        let (hashes, mut len) = (&mut self.hashes[..], 0);
-        let mut last = hashes.first().map_or(0, |first| !first);
-        for at in 0..hashes.len() {
-            let hash = hashes[at];
-            hashes[len] = hash;
-            len += usize::from(hash != std::mem::replace(&mut last, hash));
-        }
+        let len = sort_unique(&mut self.hashes);
         self.hashes.truncate(len);
         if len > DISTINCT_EXACT_MAX {
             self.begin_registers();
         }
     }
 
-    fn settled(&self) -> Self {
-        let mut settled = self.clone();
-        settled.settle();
-        settled
+    /// Calls `read` with the distinct hashes and the registers that the state would have after [`Self::settle`].
+    #[inline(always)]
+    fn read_settled<T>(&self, read: impl FnOnce(&mut [u64], &[u8]) -> T) -> T {
+        if self.hashes.len() > DISTINCT_EXACT_MAX {
+            let mut settled = self.clone();
+            settled.settle();
+            return read(&mut settled.hashes, &settled.registers);
+        }
+        let mut hashes = Words::from_slice(&self.hashes);
+        let len = sort_unique(&mut hashes);
+        read(&mut hashes[..len], &self.registers)
     }
 
     fn begin_registers(&mut self) {
@@ -106,9 +106,9 @@ impl SeenValues {
     /// Estimates the distinct count with the improved raw estimator of Ertl 2017 ("New cardinality estimation
     /// algorithms for HyperLogLog sketches"), which needs no bias table. Saturated registers need no correction,
     /// because no job has enough rows to saturate a 48-bit rank.
-    fn estimate(&self) -> f64 {
+    fn estimate(registers: &[u8]) -> f64 {
         let mut counts = [0.0; RANK_MAX + 1];
-        self.registers.iter().for_each(|register| counts[usize::from(*register).min(RANK_MAX)] += 1.0);
+        registers.iter().for_each(|register| counts[usize::from(*register).min(RANK_MAX)] += 1.0);
         let m = REGISTERS as f64;
         let (mut power, mut weight) = (counts[0] / m, 1.0);
         let mut empty = power;
@@ -120,6 +120,19 @@ impl SeenValues {
         let filled = counts[1..].iter().rev().fold(0.0, |sum, count| (sum + count) / 2.0);
         m * m / (2.0 * std::f64::consts::LN_2) / (filled + m * empty)
     }
+}
+
+/// Moves the distinct hashes to the front, in ascending order, and returns their number.
+fn sort_unique(hashes: &mut [u64]) -> usize {
+    sort_words(hashes);
+    // Unlike `Vec::dedup`, this loop has no unpredictable branch.
+    let (mut last, mut len) = (hashes.first().map_or(0, |first| !first), 0);
+    for at in 0..hashes.len() {
+        let hash = hashes[at];
+        hashes[len] = hash;
+        len += usize::from(hash != std::mem::replace(&mut last, hash));
+    }
+    len
 }
 
 /// Hashes a value. XXH3 of eight bytes is a permutation, so two ints, or two floats, never collide.
@@ -182,9 +195,10 @@ impl Aggregator for DistinctAggregator {
     }
 
     fn write(&self, state: &SeenValues, out: &mut Vec<u8>) {
-        let state = state.settled();
-        put_slice(out, &state.registers);
-        put_sorted(out, state.hashes);
+        state.read_settled(|hashes, registers| {
+            put_slice(out, registers);
+            put_sorted(out, hashes);
+        });
     }
 
     fn absorb(&self, state: &mut SeenValues, bytes: &mut &[u8]) -> Option<()> {
@@ -204,15 +218,16 @@ impl Aggregator for DistinctAggregator {
     }
 
     fn result(&self, state: &SeenValues, _: &Reduction) -> Result<AggregateResult, ReduceError> {
-        let state = state.settled();
-        let count = if state.registers.is_empty() {
-            state.hashes.len() as i64
-        } else if self.exact {
-            return Err(ReduceError::NeverExact);
-        } else {
-            (state.estimate().round() as i64).max(DISTINCT_EXACT_MAX as i64 + 1)
-        };
+        let count = state.read_settled(|hashes, registers| match registers {
+            [] => Ok(hashes.len() as i64),
+            _ if self.exact => Err(ReduceError::NeverExact),
+            _ => Ok((SeenValues::estimate(registers).round() as i64).max(DISTINCT_EXACT_MAX as i64 + 1)),
+        })?;
         Ok(AggregateResult::Scalar(Scalar::Int(count)))
+    }
+
+    fn prefetch_heap(state: &SeenValues) {
+        prefetch_aligned(&state.hashes, state.hashes.len().saturating_sub(1));
     }
 
     fn heap_bytes(state: &SeenValues) -> usize {

@@ -7,6 +7,7 @@ use super::Numeric;
 use crate::encoding::{put_count, put_slice, take_count, take_slice};
 use crate::wide;
 use num_bigint::{BigInt, Sign};
+use quipu_kernel::decimal::i256;
 use std::ops::{Add, Mul, Sub};
 
 /// The largest left shift after which an addend of magnitude up to 2^64 still fits in 128 bits.
@@ -100,6 +101,35 @@ impl Dyadic {
         let shifted = above << exponent.abs_diff(unit);
         let quotient = &shifted / below;
         Some(round(&quotient.to_u64_digits(), unit, &quotient * below != shifted))
+    }
+}
+
+/// A [`Dyadic`] that needs no allocation.
+#[derive(Clone, Copy)]
+pub(super) struct ShortDyadic {
+    units: i256,
+    exponent: i32,
+}
+
+impl From<ShortDyadic> for Dyadic {
+    fn from(ShortDyadic { units, exponent }: ShortDyadic) -> Self {
+        let units = units.to_i128().map_or_else(|| BigInt::from_signed_bytes_le(&units.to_le_bytes()), BigInt::from);
+        Self { units, exponent }
+    }
+}
+
+impl ShortDyadic {
+    /// Divides by a positive count, and applies [`wide::nearest`] or [`wide::root`]. Returns `None` if `self` is negative.
+    pub(super) fn over(self, count: u64, round: fn(&[u64], i32, bool) -> f64) -> Option<f64> {
+        if self.units <= i256::ZERO {
+            return (self.units == i256::ZERO).then_some(0.0);
+        }
+        // The quotient gets more than 128 bits and an even exponent, as `wide::root` requires.
+        let unit = (self.exponent - self.units.leading_zeros() as i32 + 1) & !1;
+        let (low, high) = (self.units << self.exponent.abs_diff(unit) as u8).to_parts();
+        let mut limbs = [low as u64, (low >> 64) as u64, high as u64, (high >> 64) as u64];
+        let is_inexact = wide::divide(&mut limbs, count);
+        Some(round(&limbs, unit, is_inexact))
     }
 }
 
@@ -364,6 +394,34 @@ impl ProductSum {
         [self.0[0].units, self.0[1].units] = units;
     }
 
+    #[inline(always)]
+    pub(super) fn clear(&mut self) {
+        self.0.iter_mut().for_each(ExactSum::clear);
+    }
+
+    /// Returns `n * self - a * b`, or `None` if that needs big integers or is not finite.
+    pub(super) fn short_centred(&self, n: u64, a: &ExactSum, b: &ExactSum) -> Option<ShortDyadic> {
+        let [low, high] = &self.0;
+        if [low, high, a, b].iter().any(|own| own.special != 0 || own.long.is_some()) {
+            return None;
+        }
+        let products = [
+            (low.units, n.into(), low.exponent),
+            (high.units, n.into(), high.exponent),
+            (a.units, b.units.checked_neg()?, a.exponent + b.exponent),
+        ];
+        let products = products.into_iter().filter(|(a, b, _)| *a != 0 && *b != 0);
+        let least = products.clone().map(|(.., exponent)| exponent).min().unwrap_or(0);
+        let mut total = i256::ZERO;
+        for (a, b, exponent) in products {
+            // Three spare bits hold the sign and the carries.
+            let spare = a.unsigned_abs().leading_zeros() + b.unsigned_abs().leading_zeros();
+            let shift = Some(exponent.abs_diff(least)).filter(|shift| shift + 3 <= spare)?;
+            total = total.wrapping_add(i256::from_i128(a).wrapping_mul(i256::from_i128(b)) << shift as u8);
+        }
+        Some(ShortDyadic { units: total, exponent: least })
+    }
+
     pub(super) fn total(&self) -> Option<Dyadic> {
         Some(self.0[0].total()? + self.0[1].total()?)
     }
@@ -379,5 +437,42 @@ impl ProductSum {
 
     pub(super) fn absorb(&mut self, bytes: &mut &[u8]) -> Option<()> {
         self.0.iter_mut().try_for_each(|half| half.absorb(bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
+
+    proptest! {
+        #[test]
+        fn short_arithmetic_matches_big_integers(
+            rows in vec(any::<[(i64, u8); 2]>(), 1..12),
+            exponent in proptest::sample::select(vec![-1020, -590, -60, 0, 450, 900]),
+            spread in 1..64_u8,
+            count in any::<u64>(),
+        ) {
+            let (mut products, [mut a, mut b]) = (ProductSum::default(), <[ExactSum; 2]>::default());
+            for row in &rows {
+                let value = |(int, shift): (i64, u8)| (int >> (shift % spread)) as f64 * 2_f64.powi(exponent);
+                let [x, y] = row.map(value).map(Numeric::Float);
+                a.add(x);
+                b.add(y);
+                products.add(term(x), term(y));
+            }
+            let (n, count) = (rows.len() as u64, (count >> spread).max(1));
+            let long = &Dyadic::from(n) * &products.total().unwrap() - &a.total().unwrap() * &b.total().unwrap();
+            let Some(short) = products.short_centred(n, &a, &b) else {
+                prop_assert!(spread > 4);
+                return Ok(());
+            };
+            prop_assert_eq!((Dyadic::from(short) - long.clone()).units, BigInt::ZERO);
+            if !long.is_negative() {
+                prop_assert_eq!(short.over(count, wide::nearest), long.over(&count.into()));
+                prop_assert_eq!(short.over(count, wide::root), long.root_over(&count.into()));
+            }
+        }
     }
 }

@@ -33,6 +33,7 @@ use quipu_spec::block::{Block, Column, Decimals, Values};
 use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
 use states::{AnyStates, new_states};
 use std::fmt::Debug;
+use std::ops::Range;
 use texts::{TextChoice, TextStates};
 use totals::{Needs, TotalsLayout};
 
@@ -394,6 +395,14 @@ impl Accumulators {
         }
     }
 
+    /// Starts again with `count` empty groups, and merges each of `entries`, an output of [`Self::write`], into its group.
+    pub(super) fn replace_all(&mut self, count: usize, entries: &mut [(usize, &[u8])]) -> Result<(), ReduceError> {
+        match self.aggregators.iter_mut().try_for_each(|(.., states)| states.replace_all(count, entries)) {
+            Some(()) if entries.iter().all(|(_, rest)| rest.is_empty()) => Ok(()),
+            _ => Err(ReduceError::DAMAGED),
+        }
+    }
+
     /// Serializes the group's initial states for the next pass over the rows.
     pub(super) fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
         self.aggregators.iter().map(|(.., states)| states.write_next_pass(group, out)).fold(PassNeed::Nothing, Ord::max)
@@ -404,12 +413,17 @@ impl Accumulators {
         self.results.iter().position(|(_, known)| known == reduction)
     }
 
-    /// Returns a group's result as an unscaled integer and a scale, if the fast path [`Aggregator::short_result`]
-    /// applies.
-    #[inline]
-    pub(super) fn short_result(&self, group: usize, index: usize) -> Option<(i64, u8)> {
-        let (aggregator, reduction) = &self.results[index];
-        self.aggregators[*aggregator].2.short_result(group, reduction)
+    /// Appends the results of the first of `groups` to `column`, for as long as they are exact numbers of its type and
+    /// scale. Returns their number.
+    pub(super) fn number_results(&self, groups: Range<usize>, index: usize, column: &mut Column) -> usize {
+        let ((aggregator, reduction), before) = (&self.results[index], column.len());
+        self.aggregators[*aggregator].2.number_results(groups, reduction, column);
+        column.len() - before
+    }
+
+    /// Returns the first error among the results of the first `count` groups, in row order.
+    pub(super) fn first_error(&self, count: usize) -> Option<ReduceError> {
+        (0..count).find_map(|group| (0..self.results.len()).find_map(|index| self.result(group, index).err()))
     }
 
     /// Appends a group's result to `out`, if the fast path [`Aggregator::text_result`] applies.

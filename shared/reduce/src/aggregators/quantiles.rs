@@ -16,7 +16,7 @@ use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
 use crate::confidence::interval_ranks;
 use crate::encoding::{
-    absorb_count, from_ordered_bits, ordered_bits, put, put_count, put_sorted, take, take_count, take_words,
+    Words, absorb_count, from_ordered_bits, ordered_bits, put, put_count, put_sorted, take, take_count, take_words,
 };
 use crate::lanes::Dense;
 use crate::sketch;
@@ -87,8 +87,8 @@ fn bits_of(x: f64) -> u64 {
 }
 
 #[multiversion::multiversion(targets("x86_64+avx2"))]
-fn all_bits(values: &[f64]) -> Vec<u64> {
-    let mut all = vec![0; values.len()];
+fn all_bits(values: &[f64]) -> Words {
+    let mut all = Words::from_elem(0, values.len());
     for (bits, x) in all.iter_mut().zip(values) {
         *bits = bits_of(*x);
     }
@@ -182,7 +182,7 @@ impl RankWindow {
     fn write(&self, out: &mut Vec<u8>) {
         put(out, &(self.ones, self.zeros, !self.counts.is_empty()));
         self.counts.iter().chain([&self.below]).for_each(|count| put_count(out, *count));
-        put_sorted(out, self.values.clone());
+        put_sorted(out, &mut self.values.clone());
     }
 
     fn absorb(&mut self, bytes: &mut &[u8]) -> Option<()> {
@@ -263,9 +263,12 @@ impl QuantileState {
 
     fn write(&self, out: &mut Vec<u8>) {
         put_count(out, self.count);
-        put(out, &self.whole_sketch().map(|sketch| sketch.to_repr()));
+        out.push(self.sketch.is_some().into());
+        if let Some(sketch) = self.whole_sketch() {
+            put(out, &sketch.to_repr());
+        }
         let kept: &[f64] = if self.sketch.is_none() { &self.values } else { &[] };
-        put_sorted(out, all_bits(kept));
+        put_sorted(out, &mut all_bits(kept));
         put_count(out, self.windows.len() as u64);
         for window in &self.windows {
             put(out, &(window.range.first, window.range.free));
@@ -275,7 +278,8 @@ impl QuantileState {
 
     fn absorb(&mut self, bytes: &mut &[u8], windows_max: u64) -> Option<()> {
         absorb_count(&mut self.count, bytes)?;
-        if let Some(repr) = take::<Option<SketchRepr>>(bytes)? {
+        if take::<bool>(bytes)? {
+            let repr: SketchRepr = take(bytes)?;
             self.sketch.get_or_insert_default().merge(&Sketch::from_repr(&repr)?);
             self.fill_sketch();
         }
@@ -344,6 +348,13 @@ impl Aggregator for QuantileAggregator {
         let Column::Float(floats) = column else { return false };
         state.push(floats.iter().copied());
         true
+    }
+
+    fn clear(state: &mut QuantileState) {
+        (state.count, state.sketch, state.sketch_bytes) = (0, None, 0);
+        state.values.clear();
+        state.values.shrink_to(BATCH);
+        state.windows.clear();
     }
 
     fn write(&self, state: &QuantileState, out: &mut Vec<u8>) {

@@ -3,7 +3,7 @@
 use super::leaders::Leaders;
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric, included_rows};
 use crate::ReduceError;
-use crate::cells::{put_cells, skip_cell, take_cell};
+use crate::cells::{put_cells, put_input_cell, skip_cell, take_cell};
 use crate::encoding::{SIGN, from_ordered_bits, ordered_bits, put, put_count, put_int, take, take_count, take_int};
 use crate::extremes::InputCell;
 use crate::json::write_cell_json;
@@ -33,6 +33,7 @@ pub(super) struct EdgeAggregator {
 }
 
 impl EdgeAggregator {
+    #[inline(always)]
     fn offer(&self, state: &mut Option<(u64, InputCell)>, row: u64, value: impl FnOnce() -> InputCell) {
         if state.as_ref().is_none_or(|(known, _)| (row > *known) == self.last) {
             *state = Some((row, value()));
@@ -43,8 +44,16 @@ impl EdgeAggregator {
 impl Aggregator for EdgeAggregator {
     type State = Option<(u64, InputCell)>;
 
+    #[inline(always)]
     fn add(&self, state: &mut Self::State, rows: &AggregateRows<'_>, row: usize) {
-        self.offer(state, rows.number(row), || rows.values.column.get(row).into());
+        let number = rows.number(row);
+        // Each arm stores its cell directly. Moving a cell that was just built would stall on its stores.
+        match &rows.values.column {
+            Column::Int(all) => self.offer(state, number, || InputCell::Int(all[row])),
+            Column::Float(all) => self.offer(state, number, || InputCell::Float(math::canonical(all[row]).to_bits())),
+            Column::Timestamp(all) => self.offer(state, number, || InputCell::Timestamp(all[row])),
+            column => self.offer(state, number, || column.get(row).into()),
+        }
     }
 
     /// Selects the block's first or last row of each group.
@@ -66,14 +75,26 @@ impl Aggregator for EdgeAggregator {
     }
 
     fn write(&self, state: &Self::State, out: &mut Vec<u8>) {
-        put(out, state);
+        out.push(state.is_some().into());
+        if let Some((row, value)) = state {
+            put_count(out, *row);
+            put_input_cell(out, value);
+        }
     }
 
     fn absorb(&self, state: &mut Self::State, bytes: &mut &[u8]) -> Option<()> {
-        if let Some((row, value)) = take::<Self::State>(bytes)? {
+        if take::<bool>(bytes)? {
+            let (row, value) = (take_count(bytes)?, take_cell(bytes)?);
             self.offer(state, row, || value);
         }
         Some(())
+    }
+
+    fn short_result(&self, state: &Self::State, _: &Reduction) -> Option<(i64, u8)> {
+        match state.as_ref()?.1 {
+            InputCell::Int(int) | InputCell::Date(int) | InputCell::Timestamp(int) => Some((int, 0)),
+            _ => None,
+        }
     }
 
     fn result(&self, state: &Self::State, _: &Reduction) -> Result<AggregateResult, ReduceError> {

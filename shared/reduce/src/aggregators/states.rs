@@ -9,9 +9,10 @@ use crate::ReduceError;
 use crate::kernels::count_valid;
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_at, prefetch_whole};
 use quipu_spec::block::{Column, Decimals, RowState};
-use quipu_spec::job::Reduction;
+use quipu_spec::job::{Reduction, Scalar};
 use std::borrow::Cow;
 use std::fmt::Debug;
+use std::ops::Range;
 
 /// The type-erased states of one aggregator.
 pub(super) trait AnyStates: Debug + Send + Sync {
@@ -22,7 +23,8 @@ pub(super) trait AnyStates: Debug + Send + Sync {
     fn written_bytes(&self, group: usize) -> Option<usize>;
     fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()>;
     fn result(&self, group: usize, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
-    fn short_result(&self, group: usize, reduction: &Reduction) -> Option<(i64, u8)>;
+    fn replace_all(&mut self, count: usize, entries: &mut [(usize, &[u8])]) -> Option<()>;
+    fn number_results(&self, groups: Range<usize>, reduction: &Reduction, column: &mut Column);
     fn text_result(&self, group: usize, out: &mut Vec<u8>) -> Option<()>;
     fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed;
     fn reset(&mut self, group: usize);
@@ -141,6 +143,7 @@ impl<L: Aggregator> AggregatorStates<L> {
         for (row, (group, word)) in groups.iter().zip(words).enumerate() {
             if let Some(group) = ahead.get(row) {
                 prefetch_at(&self.states, *group as usize);
+                L::prefetch_heap(&self.states[groups[row + ROWS_AHEAD / 2] as usize]);
             }
             if !self.aggregator.add_word_quickly(&mut self.states[*group as usize], *word) {
                 self.change(*group as usize, |aggregator, state| aggregator.add_words(state, &[*word]));
@@ -301,11 +304,33 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
         self.aggregator.result(&self.state(group), reduction)
     }
 
-    fn short_result(&self, group: usize, reduction: &Reduction) -> Option<(i64, u8)> {
-        if !self.totals.is_empty() {
-            return None;
+    fn replace_all(&mut self, count: usize, entries: &mut [(usize, &[u8])]) -> Option<()> {
+        (self.totals, self.leaders, self.log, self.repeats) = Default::default();
+        self.groups = count;
+        self.states.iter_mut().for_each(L::clear);
+        self.states.resize_with(count, Default::default);
+        for (group, bytes) in entries {
+            self.aggregator.absorb(&mut self.states[*group], bytes)?;
         }
-        self.aggregator.short_result(self.states.get(group)?, reduction)
+        self.heap_bytes = self.states.iter().map(L::heap_bytes).sum();
+        Some(())
+    }
+
+    fn number_results(&self, groups: Range<usize>, reduction: &Reduction, column: &mut Column) {
+        let states = self.states.get(groups).filter(|_| self.totals.is_empty()).unwrap_or_default().iter();
+        let (ints, scale) = match column {
+            Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints) => (ints, 0),
+            Column::Decimal(Decimals::Scaled { units, scale }) => (units, *scale),
+            Column::Float(floats) => {
+                return floats.extend(states.map_while(|state| match self.aggregator.result(state, reduction) {
+                    Ok(AggregateResult::Scalar(Scalar::Float(x))) => Some(x),
+                    _ => None,
+                }));
+            }
+            _ => return,
+        };
+        let units = |state| self.aggregator.short_result(state, reduction).filter(|(_, own)| *own == scale);
+        ints.extend(states.map_while(units).map(|(units, _)| units));
     }
 
     fn text_result(&self, group: usize, out: &mut Vec<u8>) -> Option<()> {

@@ -8,6 +8,7 @@ use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
 use crate::decimals::DecimalSums;
 use crate::encoding::{absorb_count, put, put_count, take, take_count};
+use crate::wide;
 use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::job::{Reduction, Scalar};
 
@@ -206,7 +207,10 @@ impl Aggregator for DecimalSumAggregator {
 /// Returns `n * sum((a - mean(a)) * (b - mean(b)))`, computed from the sums of `a`, of `b` and of their products.
 /// Returns `None` if a value was not finite.
 fn centred(n: u64, products: &ProductSum, a: &ExactSum, b: &ExactSum) -> Option<Dyadic> {
-    Some(&Dyadic::from(n) * &products.total()? - &a.total()? * &b.total()?)
+    match products.short_centred(n, a, b) {
+        Some(short) => Some(short.into()),
+        None => Some(&Dyadic::from(n) * &products.total()? - &a.total()? * &b.total()?),
+    }
 }
 
 /// Returns `n * (n - 1)`. The result of [`centred`] divided by this number is the sample variance.
@@ -254,6 +258,13 @@ impl Aggregator for SpreadAggregator {
         squares.add(x, x);
     }
 
+    #[inline(always)]
+    fn clear((count, sum, squares): &mut Self::State) {
+        *count = 0;
+        sum.clear();
+        squares.clear();
+    }
+
     fn write(&self, (count, sum, squares): &Self::State, out: &mut Vec<u8>) {
         put_count(out, *count);
         sum.write(out);
@@ -269,6 +280,11 @@ impl Aggregator for SpreadAggregator {
     fn result(&self, (n, sum, squares): &Self::State, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
         if *n < 2 {
             return Ok(None.into());
+        }
+        let round = if *reduction == Reduction::Stddev { wide::root } else { wide::nearest };
+        if let Some(spread) = squares.short_centred(*n, sum, sum).and_then(|own| own.over(n.checked_mul(n - 1)?, round))
+        {
+            return Ok(Some(spread).into());
         }
         let divide = if *reduction == Reduction::Stddev { Dyadic::root_over } else { Dyadic::over };
         Ok(centred(*n, squares, sum, sum).map_or(Some(f64::NAN), |spread| divide(&spread, &pairs(*n))).into())
@@ -351,6 +367,13 @@ impl Aggregator for PairAggregator {
             state.products[1].add(y, y);
             state.products[2].add(x, x);
         }
+    }
+
+    #[inline(always)]
+    fn clear(state: &mut PairSums) {
+        state.count = 0;
+        state.sums.iter_mut().for_each(ExactSum::clear);
+        state.products.iter_mut().for_each(ProductSum::clear);
     }
 
     fn write(&self, state: &PairSums, out: &mut Vec<u8>) {

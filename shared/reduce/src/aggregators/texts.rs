@@ -14,6 +14,7 @@ use quipu_spec::block::{Column, Texts};
 use quipu_spec::job::{Reduction, Scalar};
 use std::collections::HashMap;
 use std::hash::BuildHasher;
+use std::ops::Range;
 
 /// A string is padded to a multiple of this size, so that one of a similar length can overwrite it.
 const ALIGNMENT_BYTES: usize = 16;
@@ -293,9 +294,18 @@ impl AnyStates for TextStates {
         Ok(AggregateResult::Scalar(Scalar::String(text.to_owned())))
     }
 
-    fn short_result(&self, _: usize, _: &Reduction) -> Option<(i64, u8)> {
-        None
+    fn replace_all(&mut self, count: usize, entries: &mut [(usize, &[u8])]) -> Option<()> {
+        if self.is_general {
+            return self.general.replace_all(count, entries);
+        }
+        self.slots.clear();
+        self.bytes.clear();
+        (self.charged_bytes, self.garbage_bytes) = (0, 0);
+        self.resize(count);
+        entries.iter_mut().try_for_each(|(group, bytes)| self.absorb(*group, bytes))
     }
+
+    fn number_results(&self, _: Range<usize>, _: &Reduction, _: &mut Column) {}
 
     fn text_result(&self, group: usize, out: &mut Vec<u8>) -> Option<()> {
         self.slots.get(group).filter(|slot| !slot.is_free()).map(|slot| out.extend_from_slice(self.text(*slot)))

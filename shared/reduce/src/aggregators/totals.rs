@@ -15,9 +15,9 @@ use std::borrow::Cow;
 
 /// For the running totals, each float is split into two fixed-point integers of this many bits.
 pub(super) const FLOAT_TERM_BITS: i32 = 42;
-/// Headroom in bits when a block's fixed-point unit is chosen, so that somewhat larger floats in later blocks can use
-/// the same unit.
-const FLOAT_MARGIN_BITS: i32 = 2;
+/// Headroom in bits when a block's fixed-point unit is chosen, so that larger floats in later blocks can use the same
+/// unit. Within these bounds, it is a third of the bits that the block's own floats leave unused.
+const FLOAT_MARGIN_BITS: [i32; 2] = [2, 8];
 /// The fixed-point unit is chosen anew if a block's largest float is more than this many bits below the largest value
 /// that the current unit can represent, because the current unit then came from an outlier.
 const FLOAT_SLACK_BITS: i32 = 24;
@@ -182,13 +182,31 @@ impl Totals {
             {
                 Some(exponent)
             }
-            _ => (top.abs() <= FLOAT_EXPONENT_MAX).then_some(top + FLOAT_MARGIN_BITS - 2 * FLOAT_TERM_BITS),
+            _ => (top.abs() <= FLOAT_EXPONENT_MAX).then(|| {
+                let least = floats.iter().filter(|x| **x != 0.0).fold(f64::MAX, |least, x| least.min(x.abs()));
+                let used = top - (greatest_exponent(&[least]) - 1022) + f64::MANTISSA_DIGITS as i32;
+                let margin = ((2 * FLOAT_TERM_BITS - used) / 3).clamp(FLOAT_MARGIN_BITS[0], FLOAT_MARGIN_BITS[1]);
+                top + margin - 2 * FLOAT_TERM_BITS
+            }),
         }
     }
 
     /// Returns whether a block can be added to the current totals: it must have the same layout, and must not risk an
     /// overflow. If not, the caller must first move the totals into the aggregator's states.
-    pub(super) fn accepts(&self, terms: &BlockTerms<'_>) -> bool {
+    pub(super) fn accepts(&mut self, terms: &BlockTerms<'_>) -> bool {
+        // The bound assumes that all rows are in one group, so the actual totals of many groups are far below it.
+        if matches!(self.layout, TotalsLayout::Floats { .. })
+            && !self.cells.is_empty()
+            && self.bound.checked_add(terms.bound).is_none()
+        {
+            let (low, high) = bounds(&self.cells);
+            // A bound that leaves little headroom would soon cause another scan.
+            if let greatest = high.max(-low)
+                && greatest < i64::MAX / 2
+            {
+                self.bound = greatest;
+            }
+        }
         self.cells.is_empty() || (self.layout == terms.layout && self.bound.checked_add(terms.bound).is_some())
     }
 

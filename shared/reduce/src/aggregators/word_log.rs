@@ -3,6 +3,7 @@
 //! Rows are appended to a batch, and a full batch is partitioned by group. Unlike a list for each group, this never
 //! moves a value again, and has no unused capacity.
 
+use crate::encoding::Words;
 use crate::prefetch::prefetch;
 use std::sync::OnceLock;
 
@@ -84,11 +85,17 @@ impl WordLog {
     }
 
     /// Returns the words of a group.
-    pub(super) fn words(&self, group: usize) -> Vec<u64> {
+    pub(super) fn words(&self, group: usize) -> Words {
         let open = self.open.get_or_init(|| PartitionedBatch::new(&self.groups, &self.words, self.lens.len()));
-        let parts = Vec::from_iter(self.full.iter().chain([open]).map(|batch| batch.get(group)));
-        parts.iter().flat_map(|part| part.iter().step_by(8).take(8)).for_each(prefetch);
-        parts.concat()
+        let parts = self.full.iter().chain([open]).map(|batch| batch.get(group));
+        let mut len = 0;
+        for part in parts.clone() {
+            part.iter().step_by(8).take(8).for_each(prefetch);
+            len += part.len();
+        }
+        let mut words = Words::with_capacity(len);
+        parts.filter(|part| !part.is_empty()).for_each(|part| words.extend_from_slice(part));
+        words
     }
 
     /// Passes every word to `take` with its group, and frees each batch as soon as it is done.

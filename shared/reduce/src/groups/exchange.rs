@@ -134,8 +134,7 @@ fn in_key_order<'a>(runs: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'
         }
     }
     let key = |index: usize| take_slice(&mut { entries[index] }).unwrap_or_default();
-    let indexes = Vec::from_iter(sorted_indexes(entries.len(), key));
-    indexes.into_iter().map(move |index| entries[index])
+    sorted_indexes(entries.len(), key).into_iter().map(move |index| entries[index])
 }
 
 /// Appends an index to `run`, and samples its keys. `weight` maps the size of an entry to its sampling weight.

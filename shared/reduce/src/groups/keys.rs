@@ -104,9 +104,14 @@ fn short_text(text: &str) -> ShortKey {
 pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: &[usize]) {
     #[inline(always)]
     fn append(keys: &mut [ShortKey], nulls: &[bool], rows: &[usize], encode: impl Fn(usize) -> ShortKey) {
+        let value = |row: usize| if nulls.get(row) == Some(&true) { (u128::from(NULL) << 120, 1) } else { encode(row) };
+        // No value is empty, so all keys are empty if the first one is.
+        if let [(_, 0), ..] = keys {
+            return keys.iter_mut().zip(rows).for_each(|(key, row)| *key = value(*row));
+        }
         for ((bits, len), row) in keys.iter_mut().zip(rows) {
-            let more = if nulls.get(*row) == Some(&true) { (u128::from(NULL) << 120, 1) } else { encode(*row) };
-            *bits |= if *len == 0 { more.0 } else { more.0.unbounded_shr(8 * *len as u32) };
+            let more = value(*row);
+            *bits |= more.0.unbounded_shr(8 * *len as u32);
             *len += more.1;
         }
     }
@@ -191,7 +196,15 @@ pub(super) fn read_key(key: &mut &[u8], ty: ColumnType) -> Option<Scalar> {
 #[inline(always)]
 fn read_int(tag: u8, key: &mut &[u8]) -> Option<i64> {
     let (sign, len) = if tag < INT { (-1_i64, !tag - INT) } else { (0, tag - INT) };
-    Some(key.split_off(..usize::from(len))?.iter().fold(sign, |int, byte| int << 8 | i64::from(*byte)))
+    let bytes = key.split_off(..usize::from(len))?;
+    Some(match bytes.first_chunk().zip(bytes.last_chunk()) {
+        // The two words may overlap.
+        Some((high, low)) if len <= 8 => {
+            let [high, low] = [high, low].map(|word| i64::from(u32::from_be_bytes(*word)));
+            (sign << 32 | high) << (8 * (len - 4)) | low
+        }
+        _ => bytes.iter().fold(sign, |int, byte| int << 8 | i64::from(*byte)),
+    })
 }
 
 /// Decodes and consumes an int from the front of an encoded key. Returns `None`, and consumes nothing, if the value is

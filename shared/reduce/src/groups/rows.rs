@@ -1,18 +1,19 @@
 //! Converts groups to the rows of a job's result.
 
 use super::keys::{read_key, take_int, take_text};
-use super::runs::{RangeGroups, SortedRun, for_ranges};
+use super::runs::{GroupBatch, RangeGroups, SortedRun, for_ranges};
 use super::{GroupPlan, RowsSink};
 use crate::ReduceError;
 use crate::aggregators::{Accumulators, AggregateResult};
 use parking_lot::Mutex;
 use quipu_kernel::decimal::with_places;
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::block::{Block, Column, Decimals, RowState, Texts, Values};
+use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
 use quipu_spec::job::{ColumnType, ResultEstimates, Scalar};
 use quipu_table::render::{
     ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, RowRenderer, RowText, columnar_header,
 };
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -21,9 +22,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const CAPACITY_BYTES: usize = 1024 * 1024;
 /// A Parquet row group ends early once it has this many bytes.
 const ROW_GROUP_BYTES: u64 = 32 << 20;
-/// Result strings are counted against the memory limit in batches of at least this many bytes.
-const COUNTED_BYTES_MIN: usize = 64 << 10;
-/// A [`TextBatch`] ends at this size, so that it stays in the L1 cache.
+/// Strings are validated in batches of this size, which stay in the L1 cache.
 const TEXT_BATCH_BYTES: usize = 8 << 10;
 
 /// Renders the groups in sorted runs as result rows, in the job's output format.
@@ -65,7 +64,7 @@ impl<'a> GroupRows<'a> {
         let names: Vec<String> = self.types.iter().map(|(name, _)| name.clone()).collect();
         let renderer = || RowRenderer::new(&names, &self.layout, self.plan.format);
         out(&renderer().header().unwrap_or_default())?;
-        let render = |groups: RangeGroups<'_, '_>| {
+        let render = |groups: &mut RangeGroups<'_>| {
             let (mut renderer, mut capacity, mut rows, mut held) = (renderer(), CAPACITY_BYTES, 0, 0);
             let mut text = RowText::with_limit(capacity);
             while let Some(columns) = self.next_columns(groups, &mut held)? {
@@ -114,7 +113,7 @@ impl<'a> GroupRows<'a> {
             }
             out(&std::mem::take(&mut bytes))
         };
-        let compute = |groups: RangeGroups<'_, '_>| self.all_columns(groups);
+        let compute = |groups: &mut RangeGroups<'_>| self.all_columns(groups);
         for_ranges(runs, self.sizes(), compute, |(blocks, held)| {
             pending_bytes += held;
             for columns in blocks {
@@ -140,7 +139,7 @@ impl<'a> GroupRows<'a> {
         take: &mut dyn FnMut(Block) -> Result<(), ReduceError>,
     ) -> Result<(), ReduceError> {
         let mut count = 0;
-        let compute = |groups: RangeGroups<'_, '_>| self.all_columns(groups);
+        let compute = |groups: &mut RangeGroups<'_>| self.all_columns(groups);
         for_ranges(runs, self.sizes(), compute, |(blocks, held)| {
             for columns in blocks {
                 count += rows_of(&columns);
@@ -154,7 +153,7 @@ impl<'a> GroupRows<'a> {
 
     /// Computes the result columns for one key range, block by block. Also returns the bytes that were counted against
     /// the memory limit for these columns.
-    fn all_columns(&self, groups: RangeGroups<'_, '_>) -> Result<(Vec<Vec<ColumnBuilder>>, usize), ReduceError> {
+    fn all_columns(&self, groups: &mut RangeGroups<'_>) -> Result<(Vec<Vec<ColumnBuilder>>, usize), ReduceError> {
         let mut held = 0;
         let blocks = std::iter::from_fn(|| self.next_columns(groups, &mut held).transpose());
         Ok((blocks.collect::<Result<Vec<_>, _>>()?, held))
@@ -167,98 +166,84 @@ impl<'a> GroupRows<'a> {
     /// Counts `more` bytes against the memory limit, and adds them to `own`, the total of the current key range. Fails
     /// if all key ranges together exceed the limit.
     fn hold(&self, own: &mut usize, more: usize) -> Result<(), ReduceError> {
+        if more == 0 {
+            return Ok(());
+        }
         *own += more;
         self.check((self.held_bytes.fetch_add(more, Ordering::Relaxed) + more) as u64)
     }
 
     fn builders(&self) -> Vec<ColumnBuilder> {
-        self.types.iter().map(|(_, ty)| ColumnBuilder { column: Column::from_type(*ty), nulls: Vec::new() }).collect()
+        self.types.iter().map(|(_, ty)| ColumnBuilder::new(*ty)).collect()
     }
 
     /// Returns the keys and results of the next block of groups.
     fn next_columns(
         &self,
-        groups: RangeGroups<'_, '_>,
+        groups: &mut RangeGroups<'_>,
         held: &mut usize,
     ) -> Result<Option<Vec<ColumnBuilder>>, ReduceError> {
-        use ColumnType::{Date, Decimal, Int, Timestamp};
-        let (mut columns, mut states, mut text_bytes) = (self.builders(), self.plan.accumulators(1), 0);
-        let (mut estimates, mut batches) = (ResultEstimates::default(), vec![TextBatch::default(); columns.len()]);
-        for entries in groups.take(BLOCK_ROWS as usize) {
-            super::merge_entries(&mut states, entries)?;
-            let mut key = entries[0].key;
-            for (index, (column, (_, ty))) in columns.iter_mut().zip(&self.types).enumerate() {
-                let result = index.checked_sub(self.plan.keys.len());
-                if let Column::String(texts) = &mut column.column {
-                    let batch = &mut batches[index];
-                    let len = batch.push_with(|out| match result {
-                        None => take_text(&mut key, out),
-                        Some(result) => states.text_result(0, result, out),
-                    });
-                    if len.is_none() || batch.bytes.len() >= TEXT_BATCH_BYTES {
-                        batch.move_to(texts)?;
-                    }
-                    if let Some(len) = len {
-                        column.nulls.push(false);
-                        text_bytes += len;
-                        if result.is_some() && text_bytes >= COUNTED_BYTES_MIN {
-                            self.hold(held, std::mem::take(&mut text_bytes))?;
-                        }
-                        continue;
-                    }
-                }
-                let short = match (result, ty) {
-                    (None, Int | Date | Timestamp) => take_int(&mut key).map(|int| (int, 0)),
-                    (Some(result), Int | Date | Timestamp | Decimal(Some(_))) => states.short_result(0, result),
-                    _ => None,
-                };
-                if short.is_some_and(|(units, scale)| column.push_short(units, scale, *ty)) {
-                    continue;
-                }
-                let value = match result {
-                    None => read_key(&mut key, *ty).ok_or(ReduceError::DAMAGED)?,
-                    Some(result) => match (self.result(&states, result, &mut estimates)?, ty) {
-                        // Give the decimal the scale of its column, because a sum of no decimals has no scale of its
-                        // own.
-                        (AggregateResult::Scalar(Scalar::Decimal(x)), Decimal(Some(places))) => {
-                            Scalar::Decimal(with_places(x, *places).unwrap_or(x))
-                        }
-                        (AggregateResult::Scalar(value), _) => value,
-                        (AggregateResult::Estimate { value, .. }, _) => Scalar::Float(value),
-                        (AggregateResult::Json(value), _) => Scalar::String(value),
-                    },
-                };
-                if let Scalar::String(text) = &value {
-                    text_bytes += text.len();
-                    if text_bytes >= COUNTED_BYTES_MIN {
-                        self.hold(held, std::mem::take(&mut text_bytes))?;
-                    }
-                }
-                column.push(value);
+        let (mut columns, mut states) = (self.builders(), self.plan.accumulators(0));
+        let (mut batch, mut estimates) = (GroupBatch::default(), ResultEstimates::default());
+        while groups.next_batch(BLOCK_ROWS as usize - rows_of(&columns), &mut batch) {
+            let count = batch.keys.len();
+            states.replace_all(count, &mut batch.states)?;
+            let (keys, results) = columns.split_at_mut(self.plan.keys.len());
+            for column in keys {
+                self.hold(held, column.push_keys(&mut batch.keys)?)?;
+            }
+            for (index, column) in results.iter_mut().enumerate() {
+                let pushed = self.push_results(column, (&states, count), index, &mut estimates, held);
+                // Batches depend on the sharding, so the error must not be that of the first failing column.
+                pushed.map_err(|error| states.first_error(count).unwrap_or(error))?;
             }
         }
-        for (column, batch) in columns.iter_mut().zip(&mut batches) {
-            if let Column::String(texts) = &mut column.column {
-                batch.move_to(texts)?;
-            }
-        }
-        self.hold(held, text_bytes)?;
         self.estimates.lock().merge(estimates);
         Ok((rows_of(&columns) > 0).then_some(columns))
     }
 
-    /// Returns result number `index` of the single group in `states`. If the result is an estimate, also records that
-    /// in `estimates`.
-    #[inline]
-    fn result(
+    /// Appends result number `index` of the first `count` groups of `states`, and records in `estimates` if it is one.
+    fn push_results(
         &self,
-        states: &Accumulators,
+        column: &mut ColumnBuilder,
+        (states, count): (&Accumulators, usize),
         index: usize,
         estimates: &mut ResultEstimates,
-    ) -> Result<AggregateResult, ReduceError> {
-        let (result, named) = (states.result(0, index)?, &self.plan.results[index]);
-        result.note_estimate(&named.name, &named.reduction, estimates);
-        Ok(result)
+        held: &mut usize,
+    ) -> Result<(), ReduceError> {
+        let named = &self.plan.results[index];
+        let mut group = 0;
+        while group < count {
+            let mut text_bytes = 0;
+            let pushed = if column.ty == ColumnType::String {
+                column.push_texts(group..count, &mut text_bytes, |group, out| states.text_result(group, index, out))?
+            } else if column.has_declared_scale() {
+                states.number_results(group..count, index, &mut column.column)
+            } else {
+                0
+            };
+            column.nulls.resize(column.column.len(), false);
+            if pushed == 0 {
+                let result = states.result(group, index)?;
+                result.note_estimate(&named.name, &named.reduction, estimates);
+                let value = match (result, column.ty) {
+                    // Give the decimal the scale of its column, because a sum of no decimals has no scale of its own.
+                    (AggregateResult::Scalar(Scalar::Decimal(x)), ColumnType::Decimal(Some(places))) => {
+                        Scalar::Decimal(with_places(x, places).unwrap_or(x))
+                    }
+                    (AggregateResult::Scalar(value), _) => value,
+                    (AggregateResult::Estimate { value, .. }, _) => Scalar::Float(value),
+                    (AggregateResult::Json(value), _) => Scalar::String(value),
+                };
+                if let Scalar::String(text) = &value {
+                    text_bytes = text.len();
+                }
+                column.push(value);
+            }
+            self.hold(held, text_bytes)?;
+            group += pushed.max(1);
+        }
+        Ok(())
     }
 }
 
@@ -279,7 +264,7 @@ fn block_of(columns: Vec<ColumnBuilder>, first_row: u64) -> (Block, [Values; 1])
 /// Builds a column of type `ty` from `values`. Also returns the column's null flags, if any value is null. Ints are
 /// converted to floats if `ty` is float.
 pub fn column_of_values(ty: ColumnType, values: &mut dyn Iterator<Item = Scalar>) -> (Column, Option<Vec<bool>>) {
-    let mut built = ColumnBuilder { column: Column::from_type(ty), nulls: Vec::new() };
+    let mut built = ColumnBuilder::new(ty);
     for value in values {
         built.push(match (value, ty) {
             (Scalar::Int(int), ColumnType::Float) => Scalar::Float(int as f64),
@@ -289,44 +274,18 @@ pub fn column_of_values(ty: ColumnType, values: &mut dyn Iterator<Item = Scalar>
     (built.column, built.nulls.contains(&true).then_some(built.nulls))
 }
 
-/// Strings that are not yet validated. Validating each one as it is written would stall on its stores.
-#[derive(Clone, Default)]
-struct TextBatch {
-    bytes: Vec<u8>,
-    spans: Vec<(usize, usize)>,
-}
-
-impl TextBatch {
-    /// Adds the string that `write` appends, and returns its length. Adds nothing if `write` returns `None`.
-    #[inline(always)]
-    fn push_with(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Option<()>) -> Option<usize> {
-        let start = self.bytes.len();
-        if write(&mut self.bytes).is_none() {
-            self.bytes.truncate(start);
-            return None;
-        }
-        self.spans.push((start, self.bytes.len()));
-        Some(self.bytes.len() - start)
-    }
-
-    fn move_to(&mut self, texts: &mut Texts) -> Result<(), ReduceError> {
-        let are_whole = |text: &&str| self.spans.iter().all(|(start, _)| text.is_char_boundary(*start));
-        let text = str::from_utf8(&self.bytes).ok().filter(are_whole).ok_or(ReduceError::DAMAGED)?;
-        texts.plain().extend_from_spans(text, &self.spans);
-        self.bytes.clear();
-        self.bytes.shrink_to(4 * TEXT_BATCH_BYTES);
-        self.spans.clear();
-        Ok(())
-    }
-}
-
 /// A result column under construction.
 struct ColumnBuilder {
+    ty: ColumnType,
     column: Column,
     nulls: Vec<bool>,
 }
 
 impl ColumnBuilder {
+    fn new(ty: ColumnType) -> Self {
+        Self { ty, column: Column::from_type(ty), nulls: Vec::new() }
+    }
+
     fn append(&mut self, mut other: Self) {
         self.column.append(&mut other.column);
         self.nulls.append(&mut other.nulls);
@@ -336,24 +295,62 @@ impl ColumnBuilder {
         let rows: Vec<u32> = (0..self.nulls.len() as u32).collect();
         let column = self.column.gather(&rows[at..]);
         self.column.keep(&rows[..at]);
-        Self { column, nulls: self.nulls.split_off(at) }
+        Self { ty: self.ty, column, nulls: self.nulls.split_off(at) }
     }
 
-    /// Appends an int, or a decimal given as its unscaled `value` and its scale `own`. Returns false, and appends
-    /// nothing, if the decimal's scale differs from the column's.
-    #[inline(always)]
-    fn push_short(&mut self, value: i64, own: u8, ty: ColumnType) -> bool {
-        match &mut self.column {
-            Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => all.push(value),
-            Column::Decimal(Decimals::Scaled { units, scale })
-                if *scale == own && ty == ColumnType::Decimal(Some(own)) =>
-            {
-                units.push(value);
-            }
-            _ => return false,
+    fn has_declared_scale(&self) -> bool {
+        match self.column {
+            Column::Decimal(Decimals::Scaled { scale, .. }) => self.ty == ColumnType::Decimal(Some(scale)),
+            _ => true,
         }
-        self.nulls.push(false);
-        true
+    }
+
+    /// Consumes and appends the first value of each of `keys`. Returns the bytes of the strings among them.
+    fn push_keys(&mut self, keys: &mut [&[u8]]) -> Result<usize, ReduceError> {
+        let (first, mut text_bytes) = (self.nulls.len(), 0);
+        while let row = self.nulls.len() - first
+            && row < keys.len()
+        {
+            match &mut self.column {
+                Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => {
+                    all.extend(keys[row..].iter_mut().map_while(take_int));
+                }
+                _ => {
+                    _ = self.push_texts(row..keys.len(), &mut text_bytes, |row, out| take_text(&mut keys[row], out))?
+                }
+            }
+            if self.column.len() == self.nulls.len() {
+                self.push(read_key(&mut keys[row], self.ty).ok_or(ReduceError::DAMAGED)?);
+            }
+            self.nulls.resize(self.column.len(), false);
+        }
+        Ok(text_bytes)
+    }
+
+    /// If this is a column of strings, appends those that `write` gives for the first of `rows`, without their null flags.
+    /// It stops when `write` returns `None` or a batch is full. Returns their number, and adds their size to `total`.
+    fn push_texts(
+        &mut self,
+        rows: Range<usize>,
+        total: &mut usize,
+        mut write: impl FnMut(usize, &mut Vec<u8>) -> Option<()>,
+    ) -> Result<usize, ReduceError> {
+        let Column::String(texts) = &mut self.column else { return Ok(0) };
+        let (mut bytes, mut spans) = (Vec::with_capacity(TEXT_BATCH_BYTES), Vec::with_capacity(rows.len()));
+        for row in rows {
+            let start = bytes.len();
+            if start >= TEXT_BATCH_BYTES || write(row, &mut bytes).is_none() {
+                bytes.truncate(start);
+                break;
+            }
+            spans.push((start, bytes.len()));
+        }
+        // Validating each string as it is written would stall on its stores.
+        let are_whole = |text: &&str| spans.iter().all(|(start, _)| text.is_char_boundary(*start));
+        let text = str::from_utf8(&bytes).ok().filter(are_whole).ok_or(ReduceError::DAMAGED)?;
+        texts.plain().extend_from_spans(text, &spans);
+        *total += bytes.len();
+        Ok(spans.len())
     }
 
     /// Appends a value, or a null if the value's type differs from the column's.

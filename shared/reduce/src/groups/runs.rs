@@ -6,7 +6,7 @@ use super::keys::{PREFIX_BYTES, prefix};
 use crate::ReduceError;
 use crate::encoding::{put_slice, take_slice};
 use crate::prefetch::prefetch_at;
-use crate::radix::sorted_indexes;
+use crate::radix::{sorted_indexes, sorted_short_indexes};
 use bytes::Bytes;
 use quipu_kernel::prefetch::LINE_BYTES;
 use std::any::Any;
@@ -26,6 +26,10 @@ const SPAN_BYTES: usize = 16 << 10;
 const RANGE_SPANS: usize = 256;
 /// A key range ends before it has [`RANGE_SPANS`] spans if its groups and their estimated output reach this many bytes.
 const RANGE_BYTES: usize = 2 << 20;
+/// A [`GroupBatch`] ends after this many groups, or with the group at which its states reach this many bytes. Its merged
+/// states then stay in the CPU cache.
+const BATCH_GROUPS: usize = 128;
+const BATCH_BYTES: usize = 16 << 10;
 /// The number of groups that are merged on trial, to predict how much a merge of runs would save.
 const SAMPLED_GROUPS: usize = 17;
 /// The prefetch distance within a run.
@@ -93,8 +97,8 @@ impl<'a> RunEntry<'a> {
     #[inline(always)]
     fn has_same_key(&self, other: &Self) -> bool {
         let (a, b) = (self.key, other.key);
-        let rest = || a.last_chunk::<8>() == b.last_chunk() && a == b;
-        self.prefix == other.prefix && if a.len() <= PREFIX_BYTES { a.len() == b.len() } else { rest() }
+        let is_alike = (self.prefix == other.prefix) & (a.len() == b.len());
+        if a.len() <= PREFIX_BYTES { is_alike } else { is_alike && a.last_chunk::<8>() == b.last_chunk() && a == b }
     }
 }
 
@@ -302,15 +306,60 @@ pub(super) fn sampled_groups(runs: &[Arc<SortedRun>]) -> impl Iterator<Item = Ve
     keys.map(|key| runs.iter().filter_map(|run| run.find_in_memory(&key)).collect())
 }
 
-/// An iterator over the groups of one key range, in key order. Each item holds one group's entries from all runs.
-pub(super) type RangeGroups<'a, 'b> = &'b mut dyn Iterator<Item = &'a [RunEntry<'a>]>;
+/// The entries of one key range from all runs, in key order. As an iterator, it yields the entries of each group.
+pub(super) struct RangeGroups<'a>(&'a [RunEntry<'a>]);
+
+impl<'a> Iterator for RangeGroups<'a> {
+    type Item = &'a [RunEntry<'a>];
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.0.split_off(..self.0.chunk_by(RunEntry::has_same_key).next()?.len())
+    }
+}
+
+/// Consecutive groups whose states are merged together, one aggregator after the other.
+#[derive(Default)]
+pub(super) struct GroupBatch<'a> {
+    /// The key of each group.
+    pub(super) keys: Vec<&'a [u8]>,
+    /// The serialized states of each entry, with the index of its group.
+    pub(super) states: Vec<(usize, &'a [u8])>,
+}
+
+impl<'a> RangeGroups<'a> {
+    /// Replaces `batch` with the next groups: at most `groups_max`, and few if their states are large. Returns false if
+    /// the batch is empty.
+    pub(super) fn next_batch(&mut self, groups_max: usize, batch: &mut GroupBatch<'a>) -> bool {
+        let mut groups_max = groups_max.min(BATCH_GROUPS);
+        let Some(mut last) = self.0.first().filter(|_| groups_max > 0) else { return false };
+        batch.keys.resize(groups_max, &[]);
+        batch.states.clear();
+        let (mut group, mut bytes) = (0, 0);
+        // The number of entries in a group is unpredictable, so no branch depends on it.
+        for entry in self.0 {
+            group += usize::from(!entry.has_same_key(last));
+            if group == groups_max {
+                break;
+            }
+            batch.keys[group] = entry.key;
+            batch.states.push((group, entry.states));
+            (last, bytes) = (entry, bytes + entry.states.len());
+            if bytes >= BATCH_BYTES {
+                groups_max = group + 1;
+            }
+        }
+        batch.keys.truncate(groups_max.min(group + 1));
+        self.0 = &self.0[batch.states.len()..];
+        true
+    }
+}
 
 /// Calls `work` on each key range, in parallel if there are several, and passes the results to `take` in order. `work`
 /// is expected to produce about `group_bytes` per group, and all pending results should fit in `bytes_max`.
 pub(super) fn for_ranges<T: Send + 'static>(
     runs: &[Arc<SortedRun>],
     sizes: (usize, usize),
-    work: impl Fn(RangeGroups<'_, '_>) -> Result<T, ReduceError> + Sync,
+    work: impl Fn(&mut RangeGroups<'_>) -> Result<T, ReduceError> + Sync,
     mut take: impl FnMut(T) -> Result<(), ReduceError>,
 ) -> Result<(), ReduceError> {
     for_ranges_erased(runs, sizes, &|groups| Ok(Box::new(work(groups)?)), &mut |result| {
@@ -324,7 +373,7 @@ type RangeResult = Box<dyn Any + Send>;
 fn for_ranges_erased(
     runs: &[Arc<SortedRun>],
     (group_bytes, bytes_max): (usize, usize),
-    work: &(dyn Fn(RangeGroups<'_, '_>) -> Result<RangeResult, ReduceError> + Sync),
+    work: &(dyn Fn(&mut RangeGroups<'_>) -> Result<RangeResult, ReduceError> + Sync),
     take: &mut dyn FnMut(RangeResult) -> Result<(), ReduceError>,
 ) -> Result<(), ReduceError> {
     let threads = quipu_kernel::cores().min(THREADS_MAX);
@@ -345,7 +394,7 @@ fn for_ranges_erased(
             sources += usize::from(entries.len() > before);
         }
         let entries = if sources > 1 { sorted(&entries) } else { entries };
-        work(&mut entries.chunk_by(RunEntry::has_same_key))
+        work(&mut RangeGroups(&entries))
     };
     let (range, ranges) = (&range, firsts.len());
     let threads = threads.min(ranges);
@@ -392,6 +441,10 @@ fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize, range_bytes_max: us
 }
 
 fn sorted<'a>(entries: &[RunEntry<'a>]) -> Vec<RunEntry<'a>> {
-    let order = sorted_indexes(entries.len(), |index| entries[index].key);
-    order.map(|index| entries[index]).collect()
+    let order = if entries.iter().all(|entry| entry.key.len() <= PREFIX_BYTES) {
+        sorted_short_indexes(entries.len(), |index| entries[index].prefix)
+    } else {
+        sorted_indexes(entries.len(), |index| entries[index].key)
+    };
+    order.into_iter().map(|index| entries[index]).collect()
 }

@@ -7,6 +7,8 @@ use crate::extremes::input_cell;
 use crate::json::{cell_json, row_json};
 use crate::{JobReducers, NamedResult, ReduceError, ReducerSet, parse_reductions, reduction_name};
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
+use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::memory::{BudgetGrowth, RunMemory};
 use quipu_spec::block::{Block, Column, RowState, Texts, Values};
 use quipu_spec::job::{ColumnType, Reduction, RowFormat, Scalar};
 
@@ -518,6 +520,65 @@ fn totals_of_float_products_do_not_overflow() {
     let block = values(Column::Float(vec![8.0_f64.next_down(); 4_096]), &[false; 4_096]);
     (0..520).for_each(|_| push(&mut groups, &[1; 4_096], &block));
     assert!(groups.finish(u64::MAX).unwrap().ends_with(b"{\"k\":1,\"variance\":0.0}\n"));
+}
+
+#[test]
+fn totals_of_floats_do_not_overflow() {
+    for count in [1, 4_096] {
+        let plan = GroupPlan { groups_max: 5_000, ..plan(ColumnType::Float, &[Reduction::Mean]) };
+        let mut groups = GroupReducers::new(plan).unwrap();
+        // The first row sets the unit, and the others are the largest that it can represent.
+        push(&mut groups, &[-1], &values(Column::Float(vec![1.0]), &[false]));
+        let keys = Vec::from_iter((0..4_096).map(|row| row % count));
+        let block = values(Column::Float(vec![-511.5; 4_096]), &[false; 4_096]);
+        (0..1_100).for_each(|_| push(&mut groups, &keys, &block));
+        let rows = String::from_utf8(groups.finish(u64::MAX).unwrap()).unwrap();
+        assert_eq!(rows.matches(":-511.5}").count(), count as usize);
+    }
+}
+
+#[test]
+fn keys_with_colliding_hashes_stay_apart() {
+    // About 19 pairs of these keys have the same 32-bit hash.
+    let keys = Vec::from_iter((0..400_000_i64).map(|key| key.wrapping_mul(0x5851_f42d_4c95_7f2d)));
+    let mut table = super::KeyTable::default();
+    for _ in 0..2 {
+        let groups = keys.chunks(4_000).flat_map(|keys| {
+            let column = Column::Int(keys.to_vec());
+            table.groups_of(&[KeyColumn { column: &column, nulls: None }], &[RowState::Valid; 4_000])
+        });
+        assert!(groups.eq(0..400_000));
+    }
+}
+
+#[test]
+fn error_is_that_of_the_first_group_that_fails() {
+    let mut plan =
+        GroupPlan { columns: vec![ColumnType::Int; 2], ..plan(ColumnType::Int, &[const { Reduction::Sum }; 2]) };
+    plan.results[1].column = 1;
+    let mut groups = GroupReducers::new(plan).unwrap();
+    let columns = [[0, 0, i64::MAX, 1], [i64::MAX, 2, 0, 0]].map(|ints| values(Column::Int(ints.into()), &[false; 4]));
+    let keys = [KeyColumn { column: &Column::Int(vec![0, 0, 1, 1]), nulls: None }];
+    groups.push(&Block::default(), &keys, &columns.each_ref(), &[RowState::Valid; 4], None).unwrap();
+    let expected = ReduceError::IntOverflow { reduction: "sum", value: i128::from(i64::MAX) + 2 };
+    assert_eq!(groups.finish(u64::MAX), Err(expected));
+}
+
+#[test]
+fn wide_groups_continue_only_if_the_budget_can_grow() {
+    let columns = vec![ColumnType::Float; 2];
+    let plan = GroupPlan { columns, groups_max: 1 << 20, ..plan(ColumnType::Float, &[Reduction::Corr]) };
+    let (mut groups, block) =
+        (GroupReducers::new(plan).unwrap(), values(Column::Float(vec![1.0; 4_096]), &[false; 4_096]));
+    let mut keys = 0..;
+    while !groups.is_full() {
+        let key = KeyColumn { column: &Column::Int(keys.by_ref().take(4_096).collect()), nulls: None };
+        groups.push(&Block::default(), &[key], &[&block; 2], &block.states, None).unwrap();
+    }
+    for (bytes_max, continues) in [(0, false), (1 << 30, true)] {
+        let memory = RunMemory::growing(ByteBudget::new("memory", 256 << 20), BudgetGrowth { slots: 2, bytes_max });
+        assert_eq!(groups.may_continue(&memory), continues);
+    }
 }
 
 #[test]

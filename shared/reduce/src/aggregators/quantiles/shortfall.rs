@@ -104,7 +104,7 @@ impl Aggregator for ShortfallAggregator {
             _ if quantile.count == 0 => return Ok(None.into()),
             (Some(sketch), _) if sketch.has_nan() => return Ok(Some(f64::NAN).into()),
             (None, Some(window)) if is_resolved(window) => {
-                (window.narrow(rank).ok_or(UNFINISHED)?.first, window.values.clone())
+                (window.narrow(rank).ok_or(UNFINISHED)?.first, window.values[..].into())
             }
             (None, None) if quantile.values.len() as u64 == quantile.count => {
                 let mut values = all_bits(&quantile.values);

@@ -1,8 +1,9 @@
-//! The hash table's slots for long keys. Such a key cannot be stored in its slot, so the slots can be small, and more of
-//! them fit in the CPU cache.
+//! The slots of a hash table with linear probing. A slot holds a hash and a group number, but no key, so that more slots
+//! fit in the CPU cache, and growing reads no key.
 
 use crate::aggregators::NO_GROUP;
-use crate::prefetch::prefetch_at;
+use crate::prefetch::prefetch_aligned;
+use std::hint::select_unpredictable;
 
 const SLOTS_MIN: usize = 1 << 10;
 
@@ -13,13 +14,13 @@ struct HashSlot {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct LongSlots {
+pub(super) struct HashSlots {
     /// Empty, or a power of two of slots, of which at least half are free.
     slots: Vec<HashSlot>,
     len: usize,
 }
 
-impl LongSlots {
+impl HashSlots {
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -30,7 +31,17 @@ impl LongSlots {
 
     #[inline(always)]
     pub(super) fn prefetch(&self, hash: u32) {
-        prefetch_at(&self.slots, hash as usize & self.slots.len().wrapping_sub(1));
+        prefetch_aligned(&self.slots, hash as usize & self.slots.len().wrapping_sub(1));
+    }
+
+    /// Returns a group with this hash from the first two probes, or else [`NO_GROUP`], without a branch. The table must
+    /// not be empty.
+    #[inline(always)]
+    pub(super) fn candidate(&self, hash: u32) -> u32 {
+        let slot = |at: u32| self.slots[at as usize & self.slots.len().wrapping_sub(1)];
+        let (first, second) = (slot(hash), slot(hash.wrapping_add(1)));
+        let other = select_unpredictable(second.hash == hash, second.group, NO_GROUP);
+        select_unpredictable(first.hash == hash, first.group, other)
     }
 
     /// Returns the group with this hash that satisfies `has_key`. If there is none, adds and returns the group `new`.
@@ -77,11 +88,11 @@ impl LongSlots {
 
 #[cfg(test)]
 mod tests {
-    use super::LongSlots;
+    use super::HashSlots;
 
     #[test]
     fn keys_with_equal_hashes_stay_apart() {
-        let mut slots = LongSlots::default();
+        let mut slots = HashSlots::default();
         for key in (0..3_000_u32).chain(0..3_000) {
             let hash = !(key / 3).wrapping_mul(0x9e37_79b9);
             assert_eq!(slots.find_or_insert(hash, slots.len() as u32, |group| group == key), key);
