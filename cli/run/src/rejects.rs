@@ -171,7 +171,7 @@ async fn explained(session: &Session, mut failure: Failure, spec: &JobSpec, tabl
             failure.hint = failure.hint.or_else(|| table.dates_as_text(&words_of(spec)));
         }
         failure.hint = failure.hint.or_else(|| match failure.code.as_deref()? {
-            "not_a_number" if failure.message.contains("is a string") => table.strings_as_numbers(&words_of(spec)),
+            "not_a_number" if failure.message.contains("is a string") => table.strings_as_numbers(spec),
             "unknown_variable" => table.later_keys(),
             _ => None,
         });

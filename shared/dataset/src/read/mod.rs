@@ -46,11 +46,12 @@ use many::InferredTable;
 use parking_lot::Mutex;
 use part::{PartReader, ReadyPart};
 use quipu_calc::ordering::formula_of;
+use quipu_calc::reduce;
 use quipu_calc::table::dataset::{DatasetIndex, given_type};
 use quipu_calc::table::{self, ColumnRole, NOTES_MAX, TableWarning};
 use quipu_node::config::Config;
 use quipu_spec::dataset::{Dataset, PartLocation, TablePart};
-use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableInput, TableSchema};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableColumn, TableFormat, TableInput, TableSchema};
 use quipu_spec::lookup::LookupJoin;
 use std::collections::BTreeSet;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -371,12 +372,17 @@ impl OpenDataset {
         (!self.schema.format.is_columnar()).then(|| format!("{name} is a {ty}; --types {name}=string reads it as text"))
     }
 
-    /// If a column named in `words` holds strings, returns a hint on how to convert them to numbers.
-    pub fn strings_as_numbers(&self, words: &BTreeSet<String>) -> Option<String> {
-        let is_named = |column: &&TableColumn| column.ty == ColumnType::String && words.contains(&column.variable);
-        let mut named = self.schema.columns.iter().filter(is_named);
-        // With several such columns, the one that was reduced is unknown.
-        let (Some(column), None) = (named.next(), named.next()) else { return None };
+    /// If a column of strings is itself the argument of an aggregate of numbers, returns a hint on how to convert it.
+    pub fn strings_as_numbers(&self, spec: &JobSpec) -> Option<String> {
+        let JobKind::Map { formula, .. } = &spec.kind else { return None };
+        let named =
+            spec.aggregates.iter().map(|own| (&own.reduction, [own.of.as_ref().or(Some(formula)), own.with.as_ref()]));
+        let all = spec.reductions.iter().map(|reduction| (reduction, [Some(formula), None])).chain(named);
+        let numeric = all.filter(|(own, _)| !reduce::takes(own, ColumnType::String));
+        let column = numeric.flat_map(|(_, arguments)| arguments).flatten().find_map(|argument| {
+            let is_named = |column: &TableColumn| [&*column.variable, &column.name].contains(&argument.trim());
+            self.schema.columns.iter().find(|column| column.ty == ColumnType::String && is_named(column))
+        })?;
         let name = formula_of(&column.variable);
         Some(format!("{name} is a string; if it holds numbers, number({name}) converts them"))
     }
