@@ -8,11 +8,16 @@ use super::{AggregateResult, AggregateRows, Aggregator, NO_GROUP, Numeric, PassN
 use crate::ReduceError;
 use crate::kernels::count_valid;
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_at, prefetch_whole};
+use foldhash::fast::RandomState;
 use quipu_spec::block::{Column, Decimals, RowState};
 use quipu_spec::job::{Reduction, Scalar};
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::fmt::Debug;
 use std::ops::Range;
+
+/// All groups get a state once more than one in this many has an outlier.
+const GROUPS_PER_OUTLIER: usize = 16;
 
 /// The type-erased states of one aggregator.
 pub(super) trait AnyStates: Debug + Send + Sync {
@@ -44,6 +49,7 @@ pub(super) fn new_states<L: Aggregator>(aggregator: L) -> Box<dyn AnyStates> {
         aggregator,
         groups: 0,
         states: Vec::new(),
+        outliers: HashMap::default(),
         totals,
         leaders,
         log,
@@ -59,6 +65,8 @@ struct AggregatorStates<L: Aggregator> {
     /// The states, indexed by group. The list may be shorter than `groups`, because a group needs no state while all
     /// its rows are summarised in `totals`.
     states: Vec<L::State>,
+    /// While `states` is empty, the states of the few groups with rows that `totals` has refused.
+    outliers: HashMap<usize, L::State, RandomState>,
     totals: Totals,
     /// While `leaders` or `log` is set, it holds all rows, and `states` is empty.
     leaders: Option<Leaders>,
@@ -151,7 +159,7 @@ impl<L: Aggregator> AggregatorStates<L> {
         }
     }
 
-    /// Gives every group a state, which takes over the group's rows in `leaders` or `log`.
+    /// Gives every group a state, which takes over the group's rows in `outliers`, `leaders` or `log`.
     #[inline(never)]
     fn make_states(&mut self) {
         if let Some(leaders) = self.leaders.take() {
@@ -159,6 +167,9 @@ impl<L: Aggregator> AggregatorStates<L> {
             self.heap_bytes = self.states.iter().map(L::heap_bytes).sum();
         }
         self.states.resize_with(self.groups, Default::default);
+        for (group, state) in std::mem::take(&mut self.outliers) {
+            self.states[group] = state;
+        }
         if let Some(log) = self.log.take() {
             log.drain(&mut |group, words| self.aggregator.add_words(&mut self.states[group], words));
             self.heap_bytes = self.states.iter().map(L::heap_bytes).sum();
@@ -186,11 +197,23 @@ impl<L: Aggregator> AggregatorStates<L> {
             }
             (terms, _) => terms?,
         };
+        if !self.states.is_empty() && self.totals.has_large_products() {
+            return None;
+        }
         if !self.totals.accepts(&terms) {
             self.move_totals();
         }
         let refused = self.totals.add(terms, groups, self.groups);
-        self.push_rows(rows, groups, &refused);
+        if self.states.is_empty() && self.outliers.len() + refused.len() <= self.groups / GROUPS_PER_OUTLIER {
+            for row in refused {
+                let state = self.outliers.entry(groups[row] as usize).or_default();
+                self.heap_bytes -= L::heap_bytes(state);
+                self.aggregator.add(state, rows, row);
+                self.heap_bytes += L::heap_bytes(state);
+            }
+        } else {
+            self.push_rows(rows, groups, &refused);
+        }
         Some(())
     }
 
@@ -211,7 +234,8 @@ impl<L: Aggregator> AggregatorStates<L> {
         if let (None, Some(leaders)) = (L::NEEDS, &self.leaders) {
             return Cow::Owned(self.state_in(leaders, group));
         }
-        let mut state = self.states.get(group).map_or_else(|| Cow::Owned(L::State::default()), Cow::Borrowed);
+        let known = self.states.get(group).or_else(|| self.outliers.get(&group));
+        let mut state = known.map_or_else(|| Cow::Owned(L::State::default()), Cow::Borrowed);
         if let Some(log) = L::WORDS_KEPT.and(self.log.as_ref()) {
             self.aggregator.add_words(state.to_mut(), &log.words(group));
         }
@@ -281,7 +305,7 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
         match &self.leaders {
             Some(leaders) => leaders.write(group, out),
             // Moving a state that was just built into a `Cow` would stall on its stores.
-            None if L::NEEDS.is_some() && self.states.is_empty() => {
+            None if L::NEEDS.is_some() && self.states.is_empty() && !self.outliers.contains_key(&group) => {
                 let mut state = L::State::default();
                 if let Some((layout, totals)) = self.totals.get(group) {
                     self.aggregator.add_totals(&mut state, layout, totals);
@@ -307,6 +331,7 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     fn replace_all(&mut self, count: usize, entries: &mut [(usize, &[u8])]) -> Option<()> {
         (self.totals, self.leaders, self.log, self.repeats) = Default::default();
         self.groups = count;
+        self.outliers.clear();
         self.states.iter_mut().for_each(L::clear);
         self.states.resize_with(count, Default::default);
         for (group, bytes) in entries {
@@ -361,7 +386,8 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
         let leaders = self.leaders.as_ref().map_or(0, Leaders::memory_bytes);
         let log = self.log.as_ref().map_or(0, WordLog::memory_bytes);
         let repeats = self.repeats.as_ref().map_or(0, RepeatFilter::memory_bytes);
-        size_of_val(&*self.states) + leaders + log + repeats + self.totals.memory_bytes() + self.heap_bytes
+        let states = (self.states.len() + self.outliers.capacity()) * size_of::<L::State>();
+        states + leaders + log + repeats + self.totals.memory_bytes() + self.heap_bytes
     }
 }
 

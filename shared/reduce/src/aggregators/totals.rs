@@ -30,7 +30,7 @@ const FEW_GROUPS: usize = 16;
 const COPIES: usize = 4;
 /// The number of floats that are split at once, so that their parts stay in the L1 cache.
 const SPLIT_ROWS: usize = 1024;
-/// The totals of products of floats stop growing at this size, because one outlier gives every group a state as well.
+/// The totals of products of floats stop growing at this size if every group has a state as well.
 const FLOAT_PRODUCTS_BYTES_MAX: usize = 2 << 20;
 static NO_DECIMALS: Decimals = Decimals::Any(Vec::new());
 
@@ -74,6 +74,11 @@ pub(super) enum TotalsLayout {
 }
 
 impl TotalsLayout {
+    /// Returns whether the count is followed by 128-bit sums, each a low and a high word.
+    fn has_wide_sums(self) -> bool {
+        matches!(self, Self::FloatSquares(_) | Self::FloatProducts(_))
+    }
+
     fn width(self) -> usize {
         match self {
             Self::Count => 1,
@@ -143,9 +148,7 @@ impl Totals {
                 floats = all;
                 (TotalsLayout::Floats { exponent: self.exponent_for(all)? }, 1 << FLOAT_TERM_BITS)
             }
-            (Needs::Squares | Needs::Products, Column::Float(all), _) | (Needs::Products, _, Column::Float(all))
-                if self.memory_bytes() < FLOAT_PRODUCTS_BYTES_MAX =>
-            {
+            (Needs::Squares | Needs::Products, Column::Float(all), _) | (Needs::Products, _, Column::Float(all)) => {
                 floats = all;
                 // The windows are kept, because changing the layout has to visit every group.
                 let current = match self.layout {
@@ -195,16 +198,14 @@ impl Totals {
     /// overflow. If not, the caller must first move the totals into the aggregator's states.
     pub(super) fn accepts(&mut self, terms: &BlockTerms<'_>) -> bool {
         // The bound assumes that all rows are in one group, so the actual totals of many groups are far below it.
-        if matches!(self.layout, TotalsLayout::Floats { .. })
-            && !self.cells.is_empty()
-            && self.bound.checked_add(terms.bound).is_none()
-        {
-            let (low, high) = bounds(&self.cells);
+        if self.bound.checked_add(terms.bound).is_none() {
+            // The low words of 128-bit sums may wrap around, so only every other word counts.
+            let step = if self.layout.has_wide_sums() { 2 } else { 1 };
+            let totals = self.cells.chunks(self.layout.width()).flat_map(|cell| cell.iter().step_by(step));
+            let greatest = totals.fold(0, |greatest, total| total.saturating_abs().max(greatest));
             // A bound that leaves little headroom would soon cause another scan.
-            if let greatest = high.max(-low)
-                && greatest < i64::MAX / 2
-            {
-                self.bound = greatest;
+            if greatest < i64::MAX / 2 {
+                self.bound = greatest + 1;
             }
         }
         self.cells.is_empty() || (self.layout == terms.layout && self.bound.checked_add(terms.bound).is_some())
@@ -261,6 +262,10 @@ impl Totals {
     pub(super) fn get(&self, group: usize) -> Option<(TotalsLayout, &[i64])> {
         let width = self.layout.width();
         Some((self.layout, self.cells.get(group * width..(group + 1) * width).filter(|cell| cell[0] > 0)?))
+    }
+
+    pub(super) fn has_large_products(&self) -> bool {
+        self.layout.has_wide_sums() && self.memory_bytes() >= FLOAT_PRODUCTS_BYTES_MAX
     }
 
     pub(super) fn is_empty(&self) -> bool {

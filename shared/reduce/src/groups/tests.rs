@@ -523,6 +523,18 @@ fn totals_of_float_products_do_not_overflow() {
 }
 
 #[test]
+fn outliers_among_many_groups_match_row_by_row_sums() {
+    use Reduction::{Corr, Sum, Variance};
+    // With the shorter period, the outliers become too many in a later block.
+    for period in [401, 61] {
+        let row = |n: i64| (n % 499, Scalar::Float((n % 13 + 1) as f64 / if n % period == 5 { 3e40 } else { 3.0 }));
+        let blocks = Vec::from_iter((0..6).map(|block| (500 * block..500 * (block + 1)).map(row).collect()));
+        let partial = |is_typed| partial_of(ColumnType::Float, &[Sum, Variance, Corr], &blocks, is_typed);
+        assert!(partial(true) == partial(false), "{period}");
+    }
+}
+
+#[test]
 fn totals_of_floats_do_not_overflow() {
     for count in [1, 4_096] {
         let plan = GroupPlan { groups_max: 5_000, ..plan(ColumnType::Float, &[Reduction::Mean]) };
