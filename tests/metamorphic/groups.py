@@ -1,0 +1,49 @@
+"""Jobs with enough groups to grow the hash table, and to be merged in many key ranges."""
+
+import statistics
+from collections import defaultdict
+from collections.abc import Callable
+from random import Random
+
+import pyarrow as pa
+
+from .ordered import files_of, rows_of
+from .running import Trial, require
+
+ROWS, KEYS = 150_000, 200_000
+# Increasing functions from a number to a key: ints of several lengths, and strings on both sides of 16 bytes.
+KEY_KINDS: list[Callable[[int], int | str]] = [lambda n: (n - 500) ** 3, lambda n: f"{n:06}" + "é" * (n % 8)]
+# The sample of the groups that is compared.
+STRIDE = 53
+
+
+def many_groups(trial: Trial, seed: str) -> None:
+    """Many groups with wide states have the results of Python's exact statistics, embedded and on a cluster."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    key_of = KEY_KINDS[number // 2]
+    numbers = rng.choices(range(KEYS), k=ROWS)
+    xs = [None if rng.random() < 0.1 else rng.lognormvariate(0, 2) for _ in numbers]
+    table = pa.table({"k": list(map(key_of, numbers)), "n": numbers, "x": xs})
+    results = "m=mean(x),s=stddev(x),l=last(x),d=distinct(x),q=quantile(x,0.5,lower),c=cov(x,n)"
+    query = f"--by=k --reduce={results} --having=min(n)%{STRIDE}==0"
+    rows = rows_of(trial, files_of(rng, table, 2, "parquet"), query, on_cluster=number % 2 == 1)
+    groups: dict[int, list[float]] = defaultdict(list)
+    for n, x in zip(numbers, xs, strict=True):
+        groups[n] += [] if x is None else [x]
+    expected = [
+        {
+            "k": key_of(n),
+            "m": statistics.mean(own) if own else None,
+            "s": statistics.stdev(own) if own[1:] else None,
+            "l": own[-1] if own else None,
+            "d": len(set(own)),
+            "q": statistics.median_low(own) if own else None,
+            "c": 0.0 if own[1:] else None,
+        }
+        for n, own in sorted(groups.items())
+        if n % STRIDE == 0
+    ]
+    require(rows == expected, "the groups differ from Python's")
+
+
+CHECKS = {many_groups: 2 * len(KEY_KINDS)}
