@@ -342,7 +342,10 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     }
 
     fn number_results(&self, groups: Range<usize>, reduction: &Reduction, column: &mut Column) {
-        let states = self.states.get(groups).filter(|_| self.totals.is_empty()).unwrap_or_default().iter();
+        if !self.totals.is_empty() {
+            return;
+        }
+        let states = self.states.get(groups).unwrap_or_default().iter();
         let (ints, scale) = match column {
             Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints) => (ints, 0),
             Column::Decimal(Decimals::Scaled { units, scale }) => (units, *scale),

@@ -331,7 +331,7 @@ impl<'a> RangeGroups<'a> {
     /// the batch is empty.
     pub(super) fn next_batch(&mut self, groups_max: usize, batch: &mut GroupBatch<'a>) -> bool {
         let mut groups_max = groups_max.min(BATCH_GROUPS);
-        let Some(mut last) = self.0.first().filter(|_| groups_max > 0) else { return false };
+        let (Some(mut last), 1..) = (self.0.first(), groups_max) else { return false };
         batch.keys.resize(groups_max, &[]);
         batch.states.clear();
         let (mut group, mut bytes) = (0, 0);
