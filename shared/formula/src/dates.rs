@@ -272,9 +272,10 @@ pub(super) fn from_unix_time(info: &FunctionInfo, argument: &Value, _: &Meter) -
     let (whole, fraction) = if let Value::Int(int) = value { (*int, 0.0) } else { (count as i64, count.fract()) };
     let moment = whole.saturating_mul(unit).saturating_add((fraction * unit as f64).round() as i64);
     if count.is_nan() || !TIMESTAMPS.contains(&moment) {
-        let message = format!(
-            "has no value for {count:?}: it is {RANGE}; a second argument, such as \"millisecond\", sets the unit"
-        );
+        let shown = if let Value::Int(int) = value { int.to_string() } else { format!("{count:?}") };
+        let has_unit = arguments(argument).len() > 1;
+        let hint = if has_unit { "" } else { "; a second argument, such as \"millisecond\", sets the unit" };
+        let message = format!("has no value for {shown}: it is {RANGE}{hint}");
         return Err(out_of_range(info, &message));
     }
     Ok(Value::Timestamp(moment))

@@ -90,10 +90,10 @@ pub enum ReduceError {
         /// The message for the user.
         message: String,
     },
-    /// A formula over aggregates fails.
+    /// A formula over aggregates fails, or an aggregate of a group overflows.
     #[error("{message}")]
     Formula {
-        /// The code of the formula's error.
+        /// The code of the error.
         code: Code,
         /// The result's name and the error.
         message: String,

@@ -421,11 +421,6 @@ impl Accumulators {
         column.len() - before
     }
 
-    /// Returns the first error among the results of the first `count` groups, in row order.
-    pub(super) fn first_error(&self, count: usize) -> Option<ReduceError> {
-        (0..count).find_map(|group| (0..self.results.len()).find_map(|index| self.result(group, index).err()))
-    }
-
     /// Appends a group's result to `out`, if the fast path [`Aggregator::text_result`] applies.
     #[inline]
     pub(super) fn text_result(&self, group: usize, index: usize, out: &mut Vec<u8>) -> Option<()> {

@@ -5,6 +5,7 @@ use super::runs::{GroupBatch, RangeGroups, SortedRun, for_ranges};
 use super::{GroupPlan, RowsSink};
 use crate::ReduceError;
 use crate::aggregators::{Accumulators, AggregateResult};
+use crate::json::scalar_json;
 use parking_lot::Mutex;
 use quipu_kernel::decimal::with_places;
 use quipu_spec::BLOCK_ROWS;
@@ -189,17 +190,37 @@ impl<'a> GroupRows<'a> {
             let count = batch.keys.len();
             states.replace_all(count, &mut batch.states)?;
             let (keys, results) = columns.split_at_mut(self.plan.keys.len());
-            for column in keys {
+            for column in &mut *keys {
                 self.hold(held, column.push_keys(&mut batch.keys)?)?;
             }
             for (index, column) in results.iter_mut().enumerate() {
                 let pushed = self.push_results(column, (&states, count), index, &mut estimates, held);
                 // Batches depend on the sharding, so the error must not be that of the first failing column.
-                pushed.map_err(|error| states.first_error(count).unwrap_or(error))?;
+                pushed.map_err(|error| self.first_error(&states, count, keys).unwrap_or(error))?;
             }
         }
         self.estimates.lock().merge(estimates);
         Ok((rows_of(&columns) > 0).then_some(columns))
+    }
+
+    /// Returns the first error among the results of `count` groups, in row order. Their keys are the last rows of `keys`.
+    #[cold]
+    fn first_error(&self, states: &Accumulators, count: usize, keys: &[ColumnBuilder]) -> Option<ReduceError> {
+        let mut cells = (0..count).flat_map(|group| (0..self.plan.results.len()).map(move |index| (group, index)));
+        let (group, index, error) =
+            cells.find_map(|(group, index)| Some((group, index, states.result(group, index).err()?)))?;
+        if !matches!(error, ReduceError::IntOverflow { .. } | ReduceError::DecimalOverflow(_)) {
+            return Some(error);
+        }
+        let text = |key: &ColumnBuilder| {
+            let row = key.nulls.len() - count + group;
+            scalar_json(if key.nulls[row] { Scalar::Empty } else { key.column.get(row) }).to_string()
+        };
+        let (name, key) = (&self.plan.results[index].name, Vec::from_iter(keys.iter().map(text)).join(", "));
+        Some(ReduceError::Formula {
+            code: error.code(),
+            message: format!("{name:.80} of the group {key:.80}: {error}"),
+        })
     }
 
     /// Appends result number `index` of the first `count` groups of `states`, and records in `estimates` if it is one.
@@ -316,7 +337,7 @@ impl ColumnBuilder {
                     all.extend(keys[row..].iter_mut().map_while(take_int));
                 }
                 _ => {
-                    _ = self.push_texts(row..keys.len(), &mut text_bytes, |row, out| take_text(&mut keys[row], out))?
+                    self.push_texts(row..keys.len(), &mut text_bytes, |row, out| take_text(&mut keys[row], out))?;
                 }
             }
             if self.column.len() == self.nulls.len() {

@@ -572,8 +572,8 @@ fn error_is_that_of_the_first_group_that_fails() {
     let columns = [[0, 0, i64::MAX, 1], [i64::MAX, 2, 0, 0]].map(|ints| values(Column::Int(ints.into()), &[false; 4]));
     let keys = [KeyColumn { column: &Column::Int(vec![0, 0, 1, 1]), nulls: None }];
     groups.push(&Block::default(), &keys, &columns.each_ref(), &[RowState::Valid; 4], None).unwrap();
-    let expected = ReduceError::IntOverflow { reduction: "sum", value: i128::from(i64::MAX) + 2 };
-    assert_eq!(groups.finish(u64::MAX), Err(expected));
+    let message = groups.finish(u64::MAX).unwrap_err().to_string();
+    assert!(message.starts_with("sum of the group 0: the sum is 9223372036854775809,"), "{message}");
 }
 
 #[test]
