@@ -9,6 +9,7 @@
     python3 benches/tpch files       one job on those trips in 1, 12 and 1,000 files
     python3 benches/tpch variations  fourteen jobs on 4 million orders, with other writers, codecs and keys
     python3 benches/tpch texts       six jobs on those orders whose keys, aggregates or output are text
+    python3 benches/tpch keys        six jobs on the trips and the orders with many groups in random order
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
 time includes its start; the peers run in this process. Each time is the best of several turns.
@@ -28,6 +29,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import jobs
+import keys
 import pyarrow.parquet as pq
 import texts
 import trips
@@ -41,7 +43,8 @@ TOLERANCE = 1e-9
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("suite", choices=["tpch", "filters", "h2o", "floats", "trips", "files", "variations", "texts"])
+    suites = ["tpch", "filters", "h2o", "floats", "trips", "files", "variations", "texts", "keys"]
+    parser.add_argument("suite", choices=suites)
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
     parser.add_argument(
@@ -76,6 +79,10 @@ def trip_tables() -> Path:
     return generated("trips", lambda data: trips.write_trips(data, args.scale))
 
 
+def order_tables() -> Path:
+    return generated("orders", lambda data: variations.write_orders(data, args.scale, polars))
+
+
 def suite() -> list[jobs.Job]:
     args.data.mkdir(parents=True, exist_ok=True)
     if args.suite in {"tpch", "filters"}:
@@ -87,8 +94,9 @@ def suite() -> list[jobs.Job]:
         months = trip_tables() / "months"
         every = trips.files(generated("layouts", lambda data: trips.write_files(data, months)), months, polars)
     elif args.suite in {"variations", "texts"}:
-        data = generated("orders", lambda data: variations.write_orders(data, args.scale, polars))
-        every = (texts.texts if args.suite == "texts" else variations.variations)(data, polars)
+        every = (texts.texts if args.suite == "texts" else variations.variations)(order_tables(), polars)
+    elif args.suite == "keys":
+        every = keys.keys(trip_tables() / "months", order_tables() / "duckdb.parquet", polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():
