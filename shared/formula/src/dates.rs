@@ -12,7 +12,7 @@ use super::rounding;
 use super::value::Value;
 use quipu_kernel::calendar;
 use quipu_kernel::calendar::{DateField, DateFunction, DatePair, DateUnit, Precision, Zone};
-use quipu_kernel::decimal::Rounding;
+use quipu_kernel::decimal::{DecimalFunction, Rounding, with_places};
 use quipu_spec::calendar::{MICROSECONDS_PER_DAY, TIMESTAMPS, civil, date_of, month_length};
 
 /// The wording that error messages use for a date out of range.
@@ -269,15 +269,23 @@ pub(super) fn unix_time(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
 pub(super) fn from_unix_time(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let (value, unit) = with_resolution(info, argument)?;
     let count = number(info, value)?;
-    let (whole, fraction) = if let Value::Int(int) = value { (*int, 0.0) } else { (count as i64, count.fract()) };
-    let moment = whole.saturating_mul(unit).saturating_add((fraction * unit as f64).round() as i64);
-    if count.is_nan() || !TIMESTAMPS.contains(&moment) {
+    let moment = match value {
+        Value::Int(int) => int.checked_mul(unit),
+        Value::Decimal(decimal) => {
+            let places = unit.ilog10() as u8;
+            let rounded = DecimalFunction::Round(places.cast_signed(), Rounding::HalfUp).apply(*decimal);
+            rounded.and_then(|rounded| with_places(rounded, places)?.units().try_into().ok())
+        }
+        _ if count.is_nan() => return Err(out_of_range(info, "has no value for NaN")),
+        _ => Some((count as i64).saturating_mul(unit).saturating_add((count.fract() * unit as f64).round() as i64)),
+    };
+    let Some(moment) = moment.filter(|moment| TIMESTAMPS.contains(moment)) else {
         let shown = if let Value::Int(int) = value { int.to_string() } else { format!("{count:?}") };
         let has_unit = arguments(argument).len() > 1;
         let hint = if has_unit { "" } else { "; a second argument, such as \"millisecond\", sets the unit" };
         let message = format!("has no value for {shown}: it is {RANGE}{hint}");
         return Err(out_of_range(info, &message));
-    }
+    };
     Ok(Value::Timestamp(moment))
 }
 

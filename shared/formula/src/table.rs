@@ -518,7 +518,7 @@ pub static FUNCTIONS: &[FunctionInfo] = &[
         "count: number, resolution: string = \"second\" -> timestamp",
         Lowering::Body,
         FunctionBody::General(dates::from_unix_time),
-        "the timestamp of a Unix time",
+        "the timestamp of a Unix time, to the nearest microsecond",
         ("from_unix_time(1700000000)", "timestamp(\"2023-11-14T22:13:20Z\")"),
     )
     .fails(&[ArgumentOutOfRange]),
