@@ -129,7 +129,9 @@ impl RowsPlan {
         };
         let mut format = output.format_of_values(!reduced).unwrap_or(output.format_or(context, otherwise)?);
         if reduced && !format.is_chart() {
-            format = format.for_text("reductions")?;
+            let is_dir = output.file().is_some_and(quipu_dataset::is_dir);
+            let hinted = |failure: Failure| if is_dir { failure.hint("name a file, or give --by") } else { failure };
+            format = format.for_text("reductions").map_err(hinted)?;
         }
         if output.file().is_none() && context.ui.stdout_terminal {
             refuse_binary(format)?;

@@ -9,7 +9,7 @@ use crate::{Session, runner};
 use quipu_calc::estimates::may_estimate;
 use quipu_calc::table::columnar::Codec;
 use quipu_dataset::{
-    DatasetError, OutputFile, OutputTarget, PendingCommit, RunOrigin, SchemaCheck, WriteOptions, is_dir,
+    CommitReview, DatasetError, OutputFile, OutputTarget, PendingCommit, RunOrigin, WriteOptions, is_dir,
     output_file_warning,
 };
 use quipu_node::config::LimitsConfig;
@@ -119,7 +119,7 @@ pub(crate) struct StagedOutput(OutputTarget);
 /// A handle to the thread that stages an output's files.
 pub(crate) struct Staging {
     thread: JoinHandle<Result<PendingCommit, DatasetError>>,
-    schema_check: Option<SchemaCheck>,
+    review: Option<CommitReview>,
 }
 
 async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Failure> {
@@ -169,7 +169,7 @@ impl StagedOutput {
     /// changed since.
     pub(crate) fn note_read(&mut self, tables: &JobTables) {
         self.0.note_read(&Vec::from_iter(tables.versions().cloned()));
-        tables.table.iter().for_each(|input| self.0.note_empty_columns(input));
+        tables.table.iter().for_each(|input| self.0.note_input(input));
     }
 
     /// Returns whether this output is a directory. A directory takes the results as the service renders them, without
@@ -217,7 +217,7 @@ impl StagedOutput {
             let warning = blocking(&session.signals, move || Ok(output_file_warning(&url))).await?;
             warning.iter().for_each(|text| session.ui.warn(text));
             let thread = spawn_blocking(move || self.0.stage_object(&mut results));
-            return Ok(Some((out, Staging { thread, schema_check: None })));
+            return Ok(Some((out, Staging { thread, review: None })));
         }
         // A job on an embedded cluster dies with this process. So this process holds a file lock for the run, from
         // which other writers can tell whether the run has died.
@@ -256,8 +256,8 @@ impl StagedOutput {
         *spec = job;
         writer.set_sink(spec);
         apply_strict(session, spec);
-        let schema_check = writer.take_schema_check();
-        Ok(Some((out, Staging { thread: spawn_blocking(move || writer.stage(&mut results)), schema_check })))
+        let review = writer.take_review();
+        Ok(Some((out, Staging { thread: spawn_blocking(move || writer.stage(&mut results)), review })))
     }
 }
 
@@ -267,7 +267,7 @@ impl Staging {
     pub(crate) async fn end<T>(self, ran: Result<T, Failure>) -> Result<(T, PendingOutput), Failure> {
         let staged = ended(self.thread).await;
         match ran {
-            Ok(ran) => Ok((ran, PendingOutput::Staged(staged?, self.schema_check.map(Box::new)))),
+            Ok(ran) => Ok((ran, PendingOutput::Staged(staged?, self.review.map(Box::new)))),
             // A broken pipe means that the staging thread has failed, so prefer that thread's error.
             Err(failure) if failure.exit == Exit::BrokenPipe => Err(staged.err().unwrap_or(failure)),
             Err(failure) => Err(failure),
@@ -280,7 +280,7 @@ pub(crate) enum PendingOutput {
     /// The output went to a stream or to memory.
     Delivered,
     File(Box<Destination>),
-    Staged(PendingCommit, Option<Box<SchemaCheck>>),
+    Staged(PendingCommit, Option<Box<CommitReview>>),
 }
 
 impl PendingOutput {
@@ -299,11 +299,13 @@ impl PendingOutput {
         match self {
             Self::Delivered => Ok(()),
             Self::File(out) => out.commit(),
-            Self::Staged(staged, schema_check) => {
+            Self::Staged(staged, review) => {
                 session.signals.await_outcome();
-                let commit =
-                    move || Ok([staged.commit_with_advisory()?, schema_check.and_then(|check| check.warning())]);
-                for warning in ended(spawn_blocking(commit)).await?.into_iter().flatten() {
+                let commit = move || {
+                    let unfinished = staged.commit_with_advisory()?;
+                    Ok(Vec::from_iter(unfinished.into_iter().chain(review.iter().flat_map(|review| review.warnings()))))
+                };
+                for warning in ended(spawn_blocking(commit)).await? {
                     session.ui.advise(&warning);
                 }
                 Ok(())

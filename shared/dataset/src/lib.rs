@@ -33,7 +33,7 @@ pub use read::{
 pub use storage::SharedStorage;
 pub use temporary::{memory_file, scratch_file, temporary_table, write_table};
 pub use write::{
-    DatasetWriter, EnumColumns, OutputTarget, PendingCommit, RunOrigin, RunWatch, SchemaCheck, TableOrigin, WorkerRun,
+    CommitReview, DatasetWriter, EnumColumns, OutputTarget, PendingCommit, RunOrigin, RunWatch, TableOrigin, WorkerRun,
     WriteOptions, copied_group_rows, is_dir, output_file_warning, sink_advisories, split,
 };
 

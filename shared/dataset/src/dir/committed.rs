@@ -20,6 +20,8 @@ pub(crate) struct WrittenTypes {
     by_run: BTreeMap<String, (DatasetRun, Option<u8>)>,
     /// The recorded spellings of each dataset, by trimmed lowercase name.
     spellings: Vec<BTreeMap<String, Spelling>>,
+    /// The partition columns of all datasets.
+    pub(crate) partition_by: Vec<String>,
 }
 
 impl WrittenTypes {
@@ -182,6 +184,8 @@ impl CommittedFiles {
                 by_run.insert(run.id.clone(), (recorded, manifest.delimiter));
             }
         }
-        WrittenTypes { by_run, spellings: self.used().map(|known| known.manifest.spellings()).collect() }
+        let spellings = self.used().map(|known| known.manifest.spellings()).collect();
+        let partition_by = self.used().flat_map(|known| known.manifest.partition_by.clone()).collect();
+        WrittenTypes { by_run, spellings, partition_by }
     }
 }

@@ -18,11 +18,15 @@ pub fn private_path(run: &str, name: &str) -> String {
     format!("{PRIVATE_DIR}quipu-{run}-{name}")
 }
 
+/// Returns the name of a file. That of a run's file is unique across all partitions.
+pub(crate) fn name_of(path: &str) -> &str {
+    &path[directory_of(path).len()..]
+}
+
 /// Returns the path at which the file with the final `path` is staged until its run is committed. Both paths are
 /// relative to the dataset.
 pub fn staged_path(path: &str) -> String {
-    // The partition directory can be dropped, because a run's file names are unique across all partitions.
-    let name = &path[directory_of(path).len()..];
+    let name = name_of(path);
     format!("{PRIVATE_DIR}{}.staged", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
 }
 

@@ -1,8 +1,7 @@
 //! Removes the files that a user has deleted from the manifest. This deletes no data.
 
-use super::layout::{enclosing_dirs, is_final_path, staged_path};
+use super::layout::{enclosing_dirs, is_final_path, name_of, staged_path};
 use super::placement::resolved;
-use super::strays::name_of;
 use super::{COMMIT_TRIES_MAX, DatasetDir, DatasetRun, Manifest, Selection, back_off, new_run_id};
 use crate::error::DatasetError;
 use quipu_node::objects::is_url;

@@ -1,7 +1,7 @@
 //! Explains stray files: those that are named like a run's published files, but that the manifest does not list.
 //! Quipu ignores their rows, and other programs read them.
 
-use super::layout::{is_final_path, partition_key, staged_path, undeleted_marker};
+use super::layout::{is_final_path, name_of, partition_key, staged_path, undeleted_marker};
 use super::{DatasetDir, Manifest, Selection, StoredFile};
 use crate::error::DatasetError;
 use quipu_node::objects::{ObjectError, is_url};
@@ -33,15 +33,12 @@ impl StrayFile<'_> {
             ),
             Self::Unknown => (
                 "it comes from another dataset, or from a run that was not committed",
-                "to keep its rows, move it out and append it; `quipu dataset clean` removes it",
+                "to keep its rows, move it out and append it; `quipu dataset clean` removes it once it is a day old \
+                 (--older-than)",
             ),
         };
         (format!("{name} is not in the manifest, so only other programs read it: {cause}"), hint)
     }
-}
-
-pub(super) fn name_of(path: &str) -> &str {
-    &path[directory_of(path).len()..]
 }
 
 /// Recognises the stray files of one manifest.

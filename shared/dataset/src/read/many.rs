@@ -76,7 +76,8 @@ impl PartReader<'_> {
             let (parts, united) =
                 self.united(paths, &files, &columns, written, !is_one_dataset && !written.is_empty())?;
             if columns.len() > usize::from(self.options.file_column.is_some()) {
-                advisories.extend(parts.iter().find_map(|(ready, own)| shadowed_column(&ready.part.name, own)));
+                let keys = is_one_dataset.then_some(&written.partition_by[..]);
+                advisories.extend(parts.iter().find_map(|(ready, own)| shadowed_column(&ready.part.name, own, keys)));
             }
             (parts.into_iter().map(|(ready, _)| ready).collect(), united)
         };
@@ -567,9 +568,14 @@ fn check_related(parts: &[(&str, &Inferred)]) -> Result<Option<TableWarning>, Da
 }
 
 /// Warns if a directory above the file's table, such as `v=7/` in `v=7/sales/a.csv`, replaces a column of the file. The
-/// table's own partitions get no warning, because many programs store their values in the files too.
-fn shadowed_column(name: &str, own: &Inferred) -> Option<String> {
-    enclosing_dirs(directory_of(name)).last()?.split('/').find_map(|directory| {
+/// table's own partitions get no warning, because many programs store their values in the files too. If the table
+/// is one dataset, `keys` are its partition columns, and no other directory is a partition.
+fn shadowed_column(name: &str, own: &Inferred, keys: Option<&[String]>) -> Option<String> {
+    let above = *enclosing_dirs(directory_of(name)).last()?;
+    let is_no_key = |directory: &&str| {
+        keys.zip(directory.split_once('=')).is_some_and(|(keys, (key, _))| keys.iter().all(|own| own != key))
+    };
+    above.split('/').chain(directory_of(name)[above.len()..].split('/').filter(is_no_key)).find_map(|directory| {
         let (key, _) = directory.split_once('=')?;
         let column = own.schema.columns.iter().find(|column| same_name(&column.name, key))?;
         Some(format!(

@@ -43,9 +43,9 @@ impl DatasetWriter {
         if self.mode != CommitMode::Overwrite {
             warnings.advisories.extend(dir.hide_restored(&manifest, &nearby.visible, &private)?);
         }
-        let (advisories, check) = self.review_columns(&manifest);
+        let (advisories, may_drift) = self.review_columns(&manifest);
         warnings.advisories.extend(advisories);
-        warnings.schema_check = check;
+        warnings.may_drift = may_drift;
         // Workers test conditional writes themselves. If this client were killed during that test, no job would exist
         // to remove the test's object.
         if self.options.direct && !self.is_on_worker {

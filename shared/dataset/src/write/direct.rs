@@ -12,6 +12,7 @@ use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{CommitMode, DatasetCommit, DatasetSink, ShardFiles, directory_of, run_of};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
+use std::collections::HashSet;
 use std::io::{BufReader, Read};
 use std::sync::Arc;
 use uuid::Uuid;
@@ -147,6 +148,7 @@ impl WorkerRun {
             mode,
             read: Vec::new(),
             empty_columns: UntypedColumns::default(),
+            input_files: HashSet::new(),
             key: None,
             origin,
             stores,

@@ -11,10 +11,11 @@ use crate::dir::{DatasetDir, DatasetRun, Manifest};
 use crate::{OpenDataset, SharedStorage};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use quipu_calc::table::columnar::{ColumnarFile, Source, same_name, with_categoricals};
+use quipu_calc::table::dataset::common_text_type;
 use quipu_calc::totals::with_placeholders;
 use quipu_node::objects::is_url;
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::{JobSpec, RowFormat, TableFormat};
+use quipu_spec::job::{ColumnType, JobSpec, RowFormat, TableFormat};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The columns that a run's files store.
@@ -153,6 +154,24 @@ impl PlannedRun {
         FileSchema::new(&run, manifest, Some(categoricals(&self.schema))).drift(manifest, dir)
     }
 
+    /// Returns warnings about the directories `NAME=VALUE` of a dataset in `root` that is partitioned by `keys`.
+    fn directory_warnings(&self, root: &str, keys: &[String]) -> Vec<String> {
+        let mut warnings = Vec::from_iter(keys.iter().filter_map(|key| self.partition_name_warning(key)));
+        let repeated = keys.iter().enumerate().find(|(level, key)| keys[..*level].contains(key));
+        warnings.extend(
+            repeated.map(|(_, key)| format!("--partition-by names {key:?} twice, so polars cannot read the rows")),
+        );
+        warnings.extend(root.split('/').find_map(|directory| {
+            let (key, _) = directory.split_once('=')?;
+            let column = self.schema.fields().iter().map(|field| field.name()).find(|name| same_name(name, key))?;
+            Some(format!(
+                "readers of {root} may take the column {column:?} from the directory {directory} instead of the rows; \
+                 if their values differ, rename the directory or the column"
+            ))
+        }));
+        warnings
+    }
+
     fn partition_name_warning(&self, key: &str) -> Option<String> {
         let mut names = self.schema.fields().iter().map(|field| field.name());
         let harm = if key.starts_with('_') {
@@ -167,59 +186,54 @@ impl PlannedRun {
 
     /// `untyped` names the columns without values, whose types are only guesses.
     fn partition_type_warning(&self, manifest: &Manifest, root: &str, untyped: &[String]) -> Option<String> {
-        let is_text = |columns: &BTreeMap<String, String>, name: &str| columns.get(name).map(|ty| ty == "string");
-        let (_, name) = manifest.partition_by.iter().enumerate().find(|(level, name)| {
-            let with_values = manifest.runs.iter().rfind(|run| !run.partition_texts(*level, name).is_empty());
-            let old = with_values.and_then(|run| is_text(&run.columns, name));
-            !untyped.contains(name) && old.zip(is_text(&self.columns, name)).is_some_and(|(old, new)| old != new)
-        })?;
-        Some(format!(
-            "the partition column {name:?} is text either in the new rows or in {root}, so one value may get two \
-             directories; --types gives both the same type"
-        ))
+        let type_in = |columns: &BTreeMap<String, String>, name: &str| ColumnType::named(columns.get(name)?);
+        manifest.partition_by.iter().enumerate().find_map(|(level, name)| {
+            let with_values = manifest.runs.iter().rfind(|run| !run.partition_texts(level, name).is_empty())?;
+            let (old, new) = (type_in(&with_values.columns, name)?, type_in(&self.columns, name)?);
+            let becomes_text = common_text_type(old, new).is_none_or(|common| common == ColumnType::String);
+            (old != new && becomes_text && !untyped.contains(name)).then(|| {
+                format!(
+                    "the partition column {name:?} is {} in {root}, and {} in the new rows, so one value may get two \
+                     directories, and readers may get strings; --types gives both the same type",
+                    old.name(),
+                    new.name()
+                )
+            })
+        })
     }
 }
 
-/// A warning that applies only if a run writes rows, and keeps rows of another schema. Its commit decides both.
-pub struct SchemaCheck {
-    dir: DatasetDir,
-    run: String,
-}
-
-impl SchemaCheck {
-    /// Returns the warning, if any. Call it after the commit. This method blocks.
-    pub fn warning(&self) -> Option<String> {
-        let mut manifest = self.dir.manifest().ok()?.manifest;
-        let own = manifest.run_like(&self.run).filter(|run| run.has_rows())?.clone();
-        manifest.runs.retain(|run| run.id != own.id);
-        FileSchema::committed(&own, &manifest, &self.dir).drift(&manifest, &self.dir)
-    }
+/// Describes how the committed `run` differs from the other rows in `manifest`, if it has written any. This function
+/// blocks.
+pub(super) fn committed_drift(run: &str, mut manifest: Manifest, dir: &DatasetDir) -> Option<String> {
+    let own = manifest.run_like(run).filter(|run| run.has_rows())?.clone();
+    manifest.runs.retain(|run| run.id != own.id);
+    FileSchema::committed(&own, &manifest, dir).drift(&manifest, dir)
 }
 
 impl DatasetWriter {
-    /// Returns the advisories about the partition columns, and the check to make after the commit.
-    pub(super) fn review_columns(&self, manifest: &Manifest) -> (Vec<String>, Option<SchemaCheck>) {
+    /// Returns the advisories about the run's directories, and whether its schema may differ from the dataset's.
+    pub(super) fn review_columns(&self, manifest: &Manifest) -> (Vec<String>, bool) {
         let extends = keeps_rows(self.mode) && manifest.runs.iter().any(DatasetRun::has_rows);
-        let (keys, mut advisories) = (&self.splitter.partition_by, Vec::new());
-        if self.is_on_worker || (!extends && keys.is_empty()) {
-            return (advisories, None);
+        let (root, keys, mut advisories) = (&self.dir.root, &self.splitter.partition_by, Vec::new());
+        if self.is_on_worker || !(extends || has_partition_directories(root, keys)) {
+            return (advisories, false);
         }
         let planned = PlannedRun::new(&self.spec, &self.limits);
         if let Some(planned) = &planned {
-            advisories.extend(keys.iter().filter_map(|key| planned.partition_name_warning(key)));
+            advisories.extend(planned.directory_warnings(root, keys));
             if extends {
-                advisories.extend(planned.partition_type_warning(manifest, &self.dir.root, &self.empty_columns));
+                advisories.extend(planned.partition_type_warning(manifest, root, &self.empty_columns));
             }
         }
         // A run that is known to match need not read the manifest again.
-        let may_drift = extends && planned.is_none_or(|planned| planned.drift(manifest, &self.dir).is_some());
-        (advisories, may_drift.then(|| SchemaCheck { dir: self.dir.clone(), run: self.run.id.clone() }))
+        (advisories, extends && planned.is_none_or(|planned| planned.drift(manifest, &self.dir).is_some()))
     }
+}
 
-    /// Takes the check to make after the commit, if the run may have another schema than the dataset.
-    pub fn take_schema_check(&mut self) -> Option<SchemaCheck> {
-        self.warnings.schema_check.take()
-    }
+/// Returns whether the paths of a dataset in `root` that is partitioned by `keys` may have a directory `NAME=VALUE`.
+fn has_partition_directories(root: &str, keys: &[String]) -> bool {
+    !keys.is_empty() || root.contains('=')
 }
 
 /// Returns the advisories about the columns that a job over `table` writes to its sink, for a job that no client
@@ -237,11 +251,11 @@ pub fn sink_advisories(
         && !is_url(&sink.folder)
         && storage.check_input(&sink.folder).is_ok();
     let mut advisories = Vec::new();
-    if (compares || !sink.partition_by.is_empty())
+    if (compares || has_partition_directories(&sink.folder, &sink.partition_by))
         && let Ok((job, _)) = with_placeholders(spec, limits)
         && let Some(planned) = PlannedRun::new(&JobSpec { sort: Vec::new(), limit: None, ..job }, limits)
     {
-        advisories.extend(sink.partition_by.iter().filter_map(|key| planned.partition_name_warning(key)));
+        advisories.extend(planned.directory_warnings(&sink.folder, &sink.partition_by));
         if compares
             && let Ok(manifest) = dir.manifest().map(|seen| seen.manifest)
             && (manifest.format, &manifest.partition_by) == (spec.format, &sink.partition_by)

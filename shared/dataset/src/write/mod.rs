@@ -14,19 +14,21 @@ mod overlap;
 mod partitions;
 mod repeat;
 mod replaced;
+mod review;
 mod run_files;
 pub mod split;
 mod text_file;
 mod text_types;
 
 pub use direct::{WorkerRun, copied_group_rows};
-pub use drift::{SchemaCheck, sink_advisories};
+pub use drift::sink_advisories;
 pub use enums::EnumColumns;
 pub use late::RunWatch;
 pub use overlap::output_file_warning;
 pub use repeat::{RunOrigin, TableOrigin};
+pub use review::CommitReview;
 
-use crate::dir::layout::{PRIVATE_DIR, absolute, staged_path};
+use crate::dir::layout::{PRIVATE_DIR, absolute, name_of, staged_path};
 use crate::dir::{DatasetDir, DatasetRun, Manifest, Selection, new_run_id};
 use crate::error::DatasetError;
 use crate::output_file::refuse_dataset_file;
@@ -44,7 +46,7 @@ use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat};
 use run_files::ReadFailure;
 use split::{Splitter, column_types, file_name, read_header, types_of};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
@@ -127,6 +129,8 @@ pub struct OutputTarget {
     /// The versions of the job's tables, which may include the output dataset.
     read: Vec<DatasetVersion>,
     empty_columns: UntypedColumns,
+    /// The names of the files of the job's input.
+    input_files: HashSet<String>,
     key: Option<String>,
     origin: RunOrigin,
     stores: Arc<ObjectStores>,
@@ -170,6 +174,7 @@ impl OutputTarget {
             mode,
             read: Vec::new(),
             empty_columns: UntypedColumns::default(),
+            input_files: HashSet::new(),
             key: None,
             origin: RunOrigin::default(),
             stores,
@@ -202,9 +207,10 @@ impl OutputTarget {
         self.read.extend_from_slice(versions);
     }
 
-    /// Records which columns of the job's input have no values, so that their guessed types cause no warning.
-    pub fn note_empty_columns(&mut self, input: &crate::OpenDataset) {
+    /// Records the files of the job's input, and its columns without values, whose types are only guesses.
+    pub fn note_input(&mut self, input: &crate::OpenDataset) {
         self.empty_columns = UntypedColumns::new(input);
+        self.input_files = input.parts().iter().map(|part| name_of(&part.name).to_owned()).collect();
     }
 
     /// Returns the version of the output dataset that the job read, if the job replaces rows of that dataset.
@@ -268,7 +274,8 @@ fn output_types(program: Option<&JobProgram>) -> BTreeMap<String, String> {
 struct RunWarnings {
     suspect: Vec<String>,
     advisories: Vec<String>,
-    schema_check: Option<SchemaCheck>,
+    /// Whether the run may have another schema than the dataset.
+    may_drift: bool,
     /// Set after the commit, if a file of another run could not be published or removed.
     unfinished: OnceLock<String>,
 }
@@ -288,6 +295,7 @@ pub struct DatasetWriter {
     origin: RunOrigin,
     /// The names of the input columns without a value in the sampled rows.
     empty_columns: Vec<String>,
+    input_files: HashSet<String>,
     warnings: RunWarnings,
     read_failure: ReadFailure,
     /// The lock that shows other processes that the run is alive.
@@ -308,7 +316,8 @@ impl DatasetWriter {
     fn new(target: OutputTarget, spec: JobSpec, codec: Codec) -> Self {
         let read = target.overwritten_read().or_else(|| spec.output_read.clone());
         let read = read.or_else(|| DatasetRead::from_job(&spec, &absolute(&target.location)));
-        let OutputTarget { location, options, mode, key, origin, stores, limits, empty_columns, .. } = target;
+        let OutputTarget { location, options, mode, key, origin, stores, limits, empty_columns, input_files, .. } =
+            target;
         let identity = key.map(|key| identity_of_key(&spec.queue.namespace, &key));
         let (partition_by, file_rows) = (options.partition_by.clone(), options.file_rows.unwrap_or(FILE_ROWS));
         let splitter =
@@ -342,6 +351,7 @@ impl DatasetWriter {
             run,
             origin,
             empty_columns: empty_columns.names,
+            input_files,
             warnings: RunWarnings::default(),
             read_failure: ReadFailure::default(),
             owner: None,

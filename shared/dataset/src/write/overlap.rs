@@ -4,7 +4,7 @@
 use super::foreign::{ForeignFormats, ForeignTable};
 use super::replaced::ReplacedPartitions;
 use super::{DatasetWriter, RunWarnings};
-use crate::dir::layout::{MANIFEST, PRIVATE_DIR, is_final_path, is_hidden, partition_key};
+use crate::dir::layout::{MANIFEST, PRIVATE_DIR, is_final_path, is_hidden, name_of, partition_key};
 use crate::dir::{DatasetDir, Manifest, Selection, StoredFile, StrayFile, StrayFiles};
 use crate::error::DatasetError;
 use crate::read::format_of_name;
@@ -95,7 +95,7 @@ pub fn output_file_warning(path: &str) -> Option<String> {
             "{path} is one object, which hides the dataset in {path}/; to write to that dataset, end the URL with a slash"
         ));
     }
-    if !is_table(&path[directory_of(path).len()..]) {
+    if !is_table(name_of(path)) {
         return None;
     }
     let outer = dataset_above(&dir).ok()??;
@@ -209,7 +209,6 @@ impl DatasetWriter {
         };
         let mut formats = ForeignFormats::new(self);
         let classify = |file: &StoredFile| {
-            let name = &file.path[directory_of(&file.path).len()..];
             let stray = strays.classify(&file.path);
             let is_known = match stray {
                 None => is_final_path(&file.path),
@@ -221,7 +220,7 @@ impl DatasetWriter {
                 return None;
             }
             let has_own_format = match formats.classify(&file.path) {
-                None if !is_table(name) => return None,
+                None if !is_table(name_of(&file.path)) => return None,
                 table => table == Some(ForeignTable::Alike),
             };
             let severity = match self.mode {
@@ -252,7 +251,7 @@ impl DatasetWriter {
                     message: format!(
                         "{whole} is not part of the dataset: it is never replaced, and is read with the new rows"
                     ),
-                    hint: "move or remove such files, begin their names with _, or write to another directory",
+                    hint: "move such files out of the directory, remove them, or write to another directory",
                 },
             })
         };
