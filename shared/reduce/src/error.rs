@@ -61,8 +61,7 @@ pub enum ReduceError {
     ExactWithoutReductions,
     /// A sum of integers is outside the range of `i64`.
     #[error(
-        "the {reduction} is {value}, which is outside the range of an int (64 bits); reduce floats instead: multiply the \
-         formula by 1.0"
+        "the {reduction} is {value}, which is outside the range of an int (64 bits); write float(..) around its argument"
     )]
     IntOverflow {
         /// Name of the reduction.

@@ -68,7 +68,10 @@ impl NamedResult {
             return Ok(());
         }
         let taken: Vec<&str> = ColumnType::ALL.into_iter().filter(takes).map(|ty| ty.name()).collect();
-        let problem = format!("in {} it gets {}, and takes {}", self.name, ty.name(), taken.join(" or "));
+        let mut problem = format!("the argument of {} has type {}, not {}", self.name, ty.name(), taken.join(" or "));
+        if ty == ColumnType::String && takes(&ColumnType::Float) {
+            problem.push_str("; number(..) converts strings that hold numbers");
+        }
         Err(parse::argument(parse::base_name(&self.reduction), problem))
     }
 }

@@ -478,6 +478,8 @@ fn unknown(name: &str) -> ReduceError {
         .map(|known| (strsim::damerau_levenshtein(known, name), known))
         .min();
     let hint = match close {
+        _ if name == "covariance" => "; did you mean cov?".into(),
+        _ if name == "correlation" => "; did you mean corr?".into(),
         Some((distance, known)) if distance <= 2 => format!("; did you mean {known}?"),
         _ => String::new(),
     };

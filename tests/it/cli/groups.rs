@@ -46,7 +46,7 @@ fn groups_are_sorted_by_key() {
         "{\"month % 2 == 0\":false,\"sum\":1.5}\n{\"month % 2 == 0\":true,\"sum\":8.0}\n"
     );
     for (options, part) in [
-        (&["--reduce", "sum(region)", "--by", "month"][..], "sum: in sum(region) it gets string"),
+        (&["--reduce", "sum(region)", "--by", "month"][..], "sum: the argument of sum(region) has type string"),
         (&["--reduce", "argmax(price)", "--by", "month"], "it is not available by group"),
         (&["--set", "a=price", "--set", "b=price", "--reduce", "sum"], "sum of what?"),
     ] {

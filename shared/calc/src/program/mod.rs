@@ -17,6 +17,7 @@ mod formula_program;
 mod formula_run;
 mod formulas;
 mod grid;
+mod group_notes;
 mod guard;
 mod intervals;
 mod key_encoding;

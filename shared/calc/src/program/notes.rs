@@ -15,6 +15,7 @@ impl JobProgram {
         let mut notes = self.formula_notes();
         if self.formulas.is_some() {
             notes.extend(self.scope_notes());
+            notes.extend(self.group_notes());
             notes.extend(self.stringified_notes());
         }
         notes

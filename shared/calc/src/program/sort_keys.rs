@@ -64,7 +64,9 @@ pub fn sort_column(key: &SortKey, names: &[&str]) -> Result<usize, CompileError>
 pub(super) fn no_sort_column(key: &SortKey, names: &[&str]) -> CompileError {
     let (wanted, known) = (bare_key(&key.column), names.join(", "));
     let hint = wanted.rsplit_once(':').map(|(_, word)| format!(" (a direction is :asc or :desc, not :{word:.20})"));
-    let hint = hint.unwrap_or_default();
+    let as_sql = wanted.rsplit_once(' ').filter(|(_, word)| ["asc", "desc"].contains(&&*word.to_ascii_lowercase()));
+    let as_sql = as_sql.map(|(name, word)| format!(" (write {:.80}:{})", name.trim_end(), word.to_ascii_lowercase()));
+    let hint = hint.or(as_sql).unwrap_or_default();
     refuse(Code::BadName)(&format!("there is no column {wanted:.80} to sort by{hint}; the output has {known:.400}"))
 }
 

@@ -234,14 +234,17 @@ fn input_variables(job: &JobSpec, test: fn(ColumnType, Option<&DataType>) -> boo
 }
 
 /// In `message`, replaces the internal name of a window argument of `job` with the text of the call that has that
-/// argument.
+/// argument, or with `--order-by` if only that option has it.
 fn name_call<'a>(message: &mut String, job: &JobSpec, mut calls: impl Iterator<Item = &'a WindowCall>) {
     if let Some((before, rest)) = message.split_once(ARGUMENT)
         && let Some((number, reason)) = rest.split_once(": ")
         && let Some(formula) = job.set.get(&format!("{ARGUMENT}{number}"))
         && let Some(call) = calls.find(|call| call.formulas().any(|own| own == formula))
     {
-        *message = format!("{before}{:.80}: {reason}", call.text);
+        let is_order = job.order_by.iter().any(|key| key.column == *formula)
+            && !call.values.contains(formula)
+            && !call.keys.contains(formula);
+        *message = format!("{before}{:.80}: {reason}", if is_order { "--order-by" } else { &call.text });
     }
 }
 

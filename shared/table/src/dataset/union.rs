@@ -103,7 +103,7 @@ impl<'p> United<'p> {
                 self.caveat.get_or_insert(format!("{cause}, so {effect}; --types {name}={ty} confirms that"));
             }
             let verb = if one.data_type().is_nested() && two.data_type().is_nested() { "holds" } else { "is" };
-            let remedy = "write both files with one type, or leave the column out with --select";
+            let remedy = "write both files with one type, or keep the column out of formulas and output (--select)";
             let mut both = common_field(one, two, &|one, two| format!("{}; {remedy}", differ(verb, one, two)));
             // A common type that keeps the precision of both files may have too small a range for the values of one
             // file. So `--types` may select a type with a wider range.
