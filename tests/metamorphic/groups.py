@@ -1,7 +1,7 @@
 """Jobs with enough groups to grow the hash table, and to be merged in many key ranges."""
 
 import statistics
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from random import Random
 
@@ -11,6 +11,7 @@ from .ordered import files_of, rows_of
 from .running import Trial, require
 
 ROWS, KEYS = 150_000, 200_000
+SPARSE_ROWS = 60_000
 # Increasing functions from a number to a key: ints of several lengths, and strings on both sides of 16 bytes.
 KEY_KINDS: list[Callable[[int], int | str]] = [lambda n: (n - 500) ** 3, lambda n: f"{n:06}" + "é" * (n % 8)]
 # The sample of the groups that is compared.
@@ -46,4 +47,19 @@ def many_groups(trial: Trial, seed: str) -> None:
     require(rows == expected, "the groups differ from Python's")
 
 
-CHECKS = {many_groups: 2 * len(KEY_KINDS)}
+def sparse_keys(trial: Trial, seed: str) -> None:
+    """Keys of floats and of ints far apart give Python's groups, also if their values become many midway."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    scale = [0.37, 10**12][number % 2]
+    numbers = [rng.randrange(-3, 3 + row // 50 if row < SPARSE_ROWS // 2 else 10**5) for row in range(SPARSE_ROWS)]
+    keys = [None if rng.random() < 0.05 else n * scale for n in numbers]
+    flags = [rng.random() < 0.5 for _ in keys]
+    table = pa.table({"k": keys, "flag": flags})
+    rows = rows_of(trial, files_of(rng, table, 2, "parquet"), "--by=k,flag --reduce=n=count --having=n>1")
+    counts = Counter(zip(keys, flags, strict=True))
+    found = {(row["k"], row["flag"]): row["n"] for row in rows}
+    require(len(found) == len(rows), "a key has two groups")
+    require(found == {key: n for key, n in counts.items() if n > 1}, "the groups differ from Python's")
+
+
+CHECKS = {many_groups: 2 * len(KEY_KINDS), sparse_keys: 2}

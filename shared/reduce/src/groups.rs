@@ -14,6 +14,7 @@ mod rows;
 mod runs;
 mod slots;
 mod table;
+mod word_codes;
 
 pub use exchange::{
     GroupSummary, KeyRanges, KeySamples, RunIndex, count_entries, first_entries, group_file, row_file, sorted_values,

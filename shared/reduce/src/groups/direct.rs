@@ -1,9 +1,11 @@
 //! Finds groups without hashing. Keys that are dictionary codes, booleans, or ints in a small range or in long runs
-//! are used as indexes into an array of group numbers.
+//! are used as indexes into an array of group numbers. So are floats and other ints with few distinct values, after a
+//! lookup of their codes, which is cheaper than one of whole keys.
 //!
 //! The array is only a cache of the hash table. It is reused as long as new blocks have the same dictionaries, and
 //! their int keys stay within the ranges that it covers.
 
+use super::word_codes::WordCodes;
 use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
 use foldhash::fast::RandomState;
@@ -36,6 +38,8 @@ pub(super) struct DirectIndex {
     filled: usize,
     /// The axes of the last block that needed too many cells.
     refused: Vec<Axis>,
+    /// A dictionary for each key, which is used for the blocks in which the key has no other axis.
+    words: Vec<WordCodes>,
 }
 
 /// One dimension of the lookup array: the values of one key column that the array covers. Each dimension has one extra
@@ -52,6 +56,8 @@ enum Axis {
     Boolean,
     /// The lengths of the runs of equal ints, such as truncated timestamps. It covers only its own block.
     Runs(Vec<usize>),
+    /// This many [`WordCodes`].
+    Words(usize),
 }
 
 impl Axis {
@@ -81,7 +87,7 @@ impl Axis {
     fn cells(&self) -> usize {
         1 + match self {
             Self::Dictionary(dictionary) => dictionary.len(),
-            Self::Range { len, .. } => *len,
+            Self::Range { len, .. } | Self::Words(len) => *len,
             Self::Boolean => 2,
             Self::Runs(runs) => runs.len(),
         }
@@ -96,6 +102,7 @@ impl Axis {
                 scale == same && low <= first && first.abs_diff(*low).saturating_add(*count as u64) <= *len as u64
             }
             (Self::Boolean, Self::Boolean) => true,
+            (Self::Words(own), Self::Words(other)) => own >= other,
             _ => false,
         }
     }
@@ -113,16 +120,21 @@ impl Axis {
         }
     }
 
-    /// Widens an int range on both sides, so that it will probably also cover the keys of later blocks.
+    /// Widens an axis, so that it will probably also cover the keys of later blocks.
     fn widened(self) -> Self {
-        let Self::Range { low, len, scale } = self else { return self };
-        let margin = len / 32;
-        low.checked_sub(margin as i64).map_or(self, |low| Self::Range { low, len: len + 2 * margin, scale })
+        match self {
+            Self::Range { low, len, scale } => {
+                let margin = len / 32;
+                low.checked_sub(margin as i64).map_or(self, |low| Self::Range { low, len: len + 2 * margin, scale })
+            }
+            Self::Words(len) => Self::Words(len + len / 2),
+            _ => self,
+        }
     }
 
     /// Folds one key column into each row's array index: multiplies the index by the size of this axis, and adds the
-    /// key's position on the axis.
-    fn extend(&self, key: &KeyColumn<'_>, cells: &mut [u32]) {
+    /// key's position on the axis. `word_codes` has the rows' codes for an axis of words.
+    fn extend(&self, key: &KeyColumn<'_>, word_codes: &[u32], cells: &mut [u32]) {
         #[inline(always)]
         fn each<T>(cells: &mut [u32], size: u32, values: &[T], nulls: Option<&[bool]>, code: impl Fn(&T) -> u32) {
             let extend = |cell: &mut u32, code: u32| *cell = cell.wrapping_mul(size).wrapping_add(code);
@@ -141,6 +153,7 @@ impl Axis {
             (Self::Range { low, .. }, _, Some((ints, _))) => {
                 each(cells, size, ints, key.nulls, |int| int.wrapping_sub(*low) as u32);
             }
+            (Self::Words(_), ..) => each(cells, size, word_codes, key.nulls, |code| *code),
             (Self::Runs(runs), ..) => {
                 let mut codes = Vec::with_capacity(cells.len());
                 runs.iter().zip(0..).for_each(|(len, code)| codes.resize(codes.len() + len, code));
@@ -176,18 +189,39 @@ impl DirectIndex {
 
     /// Returns the bytes of the array beyond those that are part of a shard's fixed memory.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.cells.len().saturating_sub(CELLS_MAX) * size_of::<u32>()
+        let words: usize = self.words.iter().map(WordCodes::memory_bytes).sum();
+        self.cells.len().saturating_sub(CELLS_MAX) * size_of::<u32>() + words
+    }
+
+    /// Returns the axis that each key needs for a block, and the key's codes if that is an axis of words.
+    fn axes_for(&mut self, keys: &[KeyColumn<'_>]) -> Option<(Vec<Axis>, Vec<Vec<u32>>)> {
+        self.words.resize_with(keys.len(), WordCodes::default);
+        // Encode no key unless all may get an axis.
+        let plain = keys.iter().zip(&self.words).map(|(key, words)| {
+            let axis = Axis::for_key(key);
+            (axis.is_some() || words.accepts(key.column)).then_some(axis)
+        });
+        let plain: Vec<Option<Axis>> = plain.collect::<Option<_>>()?;
+        let complete = |((axis, key), words): ((Option<Axis>, &KeyColumn<'_>), &mut WordCodes)| match axis {
+            Some(axis) => Some((axis, Vec::new())),
+            None => words.encode(key).map(|codes| (Axis::Words(words.len()), codes)),
+        };
+        plain.into_iter().zip(keys).zip(&mut self.words).map(complete).collect()
     }
 
     /// Returns each row's index in the lookup array, or `None` if the keys have an unsupported type or too many
     /// possible values.
     pub(super) fn cells_of(&mut self, keys: &[KeyColumn<'_>], states: &[RowState]) -> Option<Vec<u32>> {
-        let axes: Vec<Axis> = keys.iter().map(Axis::for_key).collect::<Option<_>>()?;
+        let (axes, word_codes) = self.axes_for(keys)?;
         let cover = |own: &[Axis]| own.len() == axes.len() && own.iter().zip(&axes).all(|(own, new)| own.covers(new));
         if !cover(&self.axes) {
             let is_stable = cover(&self.refused) && !has_dictionary(&axes);
             let axes: Vec<Axis> = axes.into_iter().map(Axis::widened).collect();
-            let cells = axes.iter().try_fold(1_usize, |cells, axis| cells.checked_mul(axis.cells()))?;
+            let cells = axes.iter().fold(1_usize, |cells, axis| cells.saturating_mul(axis.cells()));
+            // An axis of words keeps growing, and a large array is too expensive to fill again each time.
+            if cells > CELLS_MAX {
+                self.words.iter_mut().for_each(WordCodes::abandon);
+            }
             // An array that serves one block saves lookups only if rows share its cells.
             let cells_per_row = if has_runs(&axes) { 1 } else { CELLS_PER_ROW };
             if cells > (cells_per_row * states.len()).min(if is_stable { STABLE_CELLS_MAX } else { CELLS_MAX }) {
@@ -202,7 +236,9 @@ impl DirectIndex {
             self.cells.resize(cells + 1, NO_GROUP);
         }
         let mut cells = vec![0; states.len()];
-        self.axes.iter().zip(keys).for_each(|(axis, key)| axis.extend(key, &mut cells));
+        for ((axis, key), codes) in self.axes.iter().zip(keys).zip(&word_codes) {
+            axis.extend(key, codes, &mut cells);
+        }
         let left_out = self.cells.len().checked_sub(1)? as u32;
         if crate::kernels::count_valid(states) < states.len() {
             for (cell, state) in cells.iter_mut().zip(states) {

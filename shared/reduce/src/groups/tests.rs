@@ -564,6 +564,38 @@ fn keys_with_colliding_hashes_stay_apart() {
 }
 
 #[test]
+fn dictionary_encoded_keys_have_one_group_for_each_encoding() {
+    const FLOATS: [f64; 5] = [0.0, -0.0, f64::NAN, -f64::NAN, 5e-324];
+    // The values in each block. They grow, shrink to a small range of ints, and finally exceed the dictionary.
+    let counts = [3, 3, 9, 700, 1, 700, 2_000, 9].into_iter().chain([1 << 30; 6]).chain([9]);
+    for (is_float, others) in [(true, 1), (false, 1), (true, 3), (false, 3), (false, 2_000)] {
+        let (mut table, mut known) = (super::KeyTable::default(), std::collections::HashMap::new());
+        for (block, count) in (0_i64..).zip(counts.clone()) {
+            let rows = 4_000 * block..4_000 * (block + 1);
+            let numbers = rows.clone().map(|row| row * 7_919 % count);
+            let float = |number: i64| FLOATS.get(number as usize).copied().unwrap_or(number as f64 / 3.0);
+            let first = if is_float {
+                Column::Float(numbers.map(float).collect())
+            } else {
+                Column::Int(numbers.map(|number| number << 30).collect())
+            };
+            let second = Column::Int(rows.clone().map(|row| row / 7 % others).collect());
+            let nulls = Vec::from_iter(rows.clone().map(|row| row % 11 == 0));
+            let states = Vec::from_iter(rows.map(|row| if row % 13 == 0 { RowState::Hole } else { RowState::Valid }));
+            let keys = [KeyColumn { column: &first, nulls: Some(&nulls) }, KeyColumn { column: &second, nulls: None }];
+            let groups = table.groups_of(&keys, &states);
+            for row in (0..states.len()).filter(|row| states[*row] == RowState::Valid) {
+                let mut key = Vec::new();
+                keys.iter().for_each(|column| write_key(&mut key, column, row));
+                assert_eq!(table.key(groups[row] as usize), key);
+                assert_eq!(*known.entry(key).or_insert(groups[row]), groups[row]);
+            }
+            assert_eq!(table.len(), known.len());
+        }
+    }
+}
+
+#[test]
 fn error_is_that_of_the_first_group_that_fails() {
     let mut plan =
         GroupPlan { columns: vec![ColumnType::Int; 2], ..plan(ColumnType::Int, &[const { Reduction::Sum }; 2]) };
