@@ -6,7 +6,7 @@ use super::table_index::{IndexProgress, PulledShard, TableIndex, TableLocation, 
 use quipu_api::service::ServiceError;
 use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener};
 use quipu_calc::table::{TableError, TableFile};
-use quipu_node::files::{SharedDirs, retry_revalidated};
+use quipu_node::files::{SharedDirs, SharedFileError, retry_revalidated};
 use quipu_node::objects::{ObjectError, ObjectStores};
 use quipu_spec::dataset::{ByteRanges, Dataset, PartLocation, TablePart};
 use std::io;
@@ -214,7 +214,10 @@ impl PartOpener for AdmittedParts {
     fn open(&self, part: &TablePart, _dir: Option<&str>) -> Result<PartBytes, TableError> {
         match part.place {
             PartLocation::Shared { ref path, version } => retry_revalidated(Path::new(path), || {
-                PartBytes::from_file(self.dirs.open(None, Path::new(path)).map_err(io::Error::other)?, version)
+                PartBytes::from_file(
+                    self.dirs.open(None, Path::new(path)).map_err(SharedFileError::with_path)?,
+                    version,
+                )
             }),
             PartLocation::Object(ref object) => Ok(PartBytes::Ranges(self.stores.open(object))),
             PartLocation::Uploaded { offset, bytes } => {

@@ -93,8 +93,8 @@ pub enum RunError {
 impl RunError {
     /// Converts an error from reading the local file at `path`.
     pub fn from_file_error(path: &str, error: TableError) -> Self {
-        let message = format!("{path}: {error}");
-        if matches!(error, TableError::Changed) { Self::Changed(message) } else { Self::Input(message) }
+        let variant = if matches!(error, TableError::Changed) { Self::Changed } else { Self::Input };
+        variant(error.in_part(path).to_string())
     }
 
     /// Converts a table error whose message already contains the file's path.

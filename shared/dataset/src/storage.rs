@@ -4,7 +4,7 @@ use crate::error::DatasetError;
 use quipu_calc::table::TableError;
 use quipu_calc::table::dataset::{PartBytes, PartOpener};
 use quipu_node::config::LimitsConfig;
-use quipu_node::files::SharedDirs;
+use quipu_node::files::{SharedDirs, SharedFileError};
 use quipu_node::objects::{ObjectStores, is_url};
 use quipu_spec::dataset::{PartLocation, TablePart};
 use std::io;
@@ -61,7 +61,7 @@ impl PartOpener for SharedStorage {
         match &part.place {
             PartLocation::Shared { path, version } => {
                 let file = self.folders.open(dir.map(Path::new), Path::new(path));
-                PartBytes::from_file(file.map_err(io::Error::other)?, *version)
+                PartBytes::from_file(file.map_err(SharedFileError::with_path)?, *version)
             }
             PartLocation::Object(object) => {
                 self.stores.inputs.check(&object.url, "cluster.shared_urls of this worker").map_err(io::Error::from)?;

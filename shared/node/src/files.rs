@@ -51,6 +51,12 @@ impl SharedFileError {
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Off { .. } | Self::Outside { .. } | Self::Link { .. } | Self::OutputLink { .. })
     }
+
+    /// Converts to an I/O error that keeps the path in its message, and whose kind shows if the file is missing.
+    pub fn with_path(self) -> io::Error {
+        let is_missing = matches!(&self, Self::Io { error, .. } if error.kind() == io::ErrorKind::NotFound);
+        io::Error::new(if is_missing { io::ErrorKind::NotFound } else { io::ErrorKind::Other }, self)
+    }
 }
 
 /// Identifies a mount within this process. A file can be renamed only between directories with equal IDs.

@@ -1,6 +1,7 @@
 //! Errors and warnings of a table as a whole. An error of one row is a [`quipu_spec::block::RowError`].
 
 use quipu_kernel::budget::OverBudget;
+use quipu_spec::dataset::run_of;
 
 /// Why a table can't be read, or a schema can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -183,7 +184,7 @@ pub enum TableError {
     #[error("{0}")]
     Parts(String),
     /// An error occurred in one file (part) of a dataset.
-    #[error("{part}: {error}")]
+    #[error("{part}: {error}{}", overwrite_note(part, error))]
     InPart {
         /// The part's name.
         part: String,
@@ -213,6 +214,16 @@ impl TableError {
     }
 }
 
+/// Returns the likely cause if `error` says that `part`, a file of a dataset, is missing.
+fn overwrite_note(part: &str, error: &TableError) -> &'static str {
+    match error {
+        TableError::Io(error) if error.kind() == std::io::ErrorKind::NotFound && run_of(part).is_some() => {
+            "; if the dataset was overwritten after this job listed its files, start a new job"
+        }
+        _ => "",
+    }
+}
+
 /// A warning that a table may be read differently from how the user intends.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TableWarning {
@@ -237,7 +248,16 @@ pub fn shorten(text: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::shorten;
+    use super::{TableError, shorten};
+    use std::io::ErrorKind::{NotFound, PermissionDenied};
+
+    #[test]
+    fn only_a_missing_file_of_a_dataset_suggests_an_overwrite() {
+        let own = format!("d/quipu-{:032}-0.csv", 7);
+        let messages = [(&*own, NotFound), (&own, PermissionDenied), ("d/a.csv", NotFound)]
+            .map(|(part, kind)| TableError::Io(kind.into()).in_part(part).to_string());
+        assert_eq!(messages.map(|message| message.contains("overwritten")), [true, false, false]);
+    }
 
     #[test]
     fn cells_in_messages_are_escaped_and_truncated() {
