@@ -16,6 +16,14 @@ use quipu_scheduler::{Effect, RowRange, SchedulerEvent};
 use quipu_spec::ids::WorkerId;
 use quipu_spec::stage::Stage;
 
+/// A lease that the scheduler has granted, and that is not sent yet.
+pub(super) struct DeferredLease {
+    worker: WorkerId,
+    lease: Lease,
+    range: RowRange,
+    speculative: bool,
+}
+
 impl DispatcherState {
     /// Passes an event to the scheduler and executes the effects.
     pub(crate) fn step(&mut self, event: SchedulerEvent) {
@@ -69,6 +77,9 @@ impl DispatcherState {
                 self.leasing().adopt(worker, held, lease, RowRange { first_row, rows });
             }
             Effect::CancelAttempt { worker, lease } => {
+                if let Some(deferred) = self.deferred_leases.get_mut(&lease.job.owner()) {
+                    deferred.retain(|own| own.lease != lease);
+                }
                 self.attempt_ended(&lease, cancelled_as, None);
                 self.peers.send(worker, WorkerCommand::CancelAttempt { lease });
             }
@@ -136,6 +147,9 @@ impl DispatcherState {
             return;
         }
         self.note_lease(lease);
+        if let Some(deferred) = self.deferred_leases.get_mut(&entry.id) {
+            return deferred.push(DeferredLease { worker, lease, range, speculative });
+        }
         if let (Some(scan), None) = (&entry.scan, Stage::from_id(lease.job)) {
             scan.note_lease(range, entry.recorded().pass());
             self.read_ahead(&entry);
@@ -151,6 +165,15 @@ impl DispatcherState {
         }
         self.measure_lease(lease.job);
         self.show_progress(lease.job);
+    }
+
+    /// Sends those of the deferred leases that the scheduler still wants.
+    pub(super) fn send_deferred(&mut self, deferred: Vec<DeferredLease>) {
+        for DeferredLease { worker, lease, range, speculative } in deferred {
+            if self.core.wants(&lease) {
+                self.lease(worker, lease, range, speculative);
+            }
+        }
     }
 
     fn leasing(&mut self) -> Leasing<'_> {
