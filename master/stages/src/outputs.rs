@@ -2,23 +2,25 @@
 //! that has not succeeded may end.
 //!
 //! ```text
-//!  (none) --first lease--> Staged --begin_commit--> CommitRecording --> CommitAllowed --lease--> CommitLeased --> (none)
-//!                            |                            |                   |                       |
-//!                            +----------------------------+-------abort-------+-----------------------+--> Aborting --> (none)
+//!  (none) --lease--> StagedRecording --> Staged --> CommitRecording --> CommitAllowed --lease--> CommitLeased --> (none)
+//!                          |               |              |                  |                       |
+//!                          +---------------+----abort-----+------------------+-----------------------+--> Aborting --> (none)
 //! ```
 //! A job is reported as failed or cancelled only if it has not committed and never will. That is certain before the
 //! first lease of its commit, so the job's end waits only briefly for the abort, which continues afterwards. After that
 //! lease only the storage has the answer, and the end waits until a worker has either fenced the run or found it
 //! committed.
 //!
-//! The job log has an [`OutputState`] before a commit or an abort is leased, so a new leader continues from there.
+//! The job log has an [`OutputState`] before any shard, commit or abort is leased, so a new leader continues from
+//! there, and knows of every job that may have files.
 
 use bytes::Bytes;
 use quipu_master_store::record::{ErrorRecord, OutputState};
 use quipu_net::backoff::Backoff;
-use quipu_scheduler::{JobPlan, Millis, Verification};
+use quipu_net::wire::Lease;
+use quipu_scheduler::{JobPlan, Millis, RowRange, Verification};
 use quipu_spec::dataset::DatasetSink;
-use quipu_spec::ids::JobId;
+use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::job::{JobKind, JobSpec, QueueOptions};
 use quipu_spec::stage::Stage;
 use std::collections::{BTreeMap, VecDeque};
@@ -30,11 +32,22 @@ use std::time::Duration;
 pub const ABORT_WAIT_MS: Millis = 2_000;
 const ABORT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
+/// A lease that the scheduler has granted to a worker.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Grant {
+    pub worker: WorkerId,
+    pub lease: Lease,
+    pub range: RowRange,
+    pub speculative: bool,
+}
+
 /// An action that the caller must execute. Effects are executed in order.
 #[derive(Debug, PartialEq)]
 pub enum OutputEffect {
     /// Write the state to the job log, then call [`DirectOutputs::recorded`].
     Record(JobId, Option<OutputState>),
+    /// Send a lease that [`DirectOutputs::defer`] had deferred, if the scheduler still wants it.
+    Send(Grant),
     /// The job's commit stage may be leased.
     AllowCommit(JobId),
     /// Run [`Stage::Abort`], then call [`DirectOutputs::abort_ended`].
@@ -66,6 +79,8 @@ pub enum AbortOutcome {
 }
 
 enum OutputPhase {
+    /// Holds the leases that wait until the job log says that the job may have files.
+    StagedRecording(Vec<Grant>),
     Staged,
     CommitRecording,
     CommitAllowed,
@@ -142,7 +157,7 @@ impl DirectOutputs {
     /// Records that a shard of a job, or of one of its stages, was leased to a worker.
     pub fn leased(&mut self, id: JobId) {
         match self.jobs.get_mut(&id.owner()) {
-            None => self.enter(id.owner(), OutputPhase::Staged, OutputState::Staged),
+            None => self.enter(id.owner(), OutputPhase::StagedRecording(Vec::new()), OutputState::Staged),
             Some(phase @ OutputPhase::CommitAllowed) if Stage::from_id(id) == Some(Stage::Commit) => {
                 *phase = OutputPhase::CommitLeased;
             }
@@ -150,9 +165,25 @@ impl DirectOutputs {
         }
     }
 
+    /// Returns true if `grant` must not be sent before [`OutputEffect::Send`]. Call it after [`Self::leased`].
+    pub fn defer(&mut self, grant: Grant) -> bool {
+        let Some(OutputPhase::StagedRecording(deferred)) = self.jobs.get_mut(&grant.lease.job.owner()) else {
+            return false;
+        };
+        deferred.push(grant);
+        true
+    }
+
+    /// Drops a lease that the scheduler has cancelled, if it is deferred.
+    pub fn withdraw(&mut self, lease: Lease) {
+        if let Some(OutputPhase::StagedRecording(deferred)) = self.jobs.get_mut(&lease.job.owner()) {
+            deferred.retain(|grant| grant.lease != lease);
+        }
+    }
+
     /// Prepares a job's commit stage, which must not be leased before [`Self::may_commit`].
     pub fn begin_commit(&mut self, job: JobId) {
-        if matches!(self.jobs.get(&job), None | Some(OutputPhase::Staged)) {
+        if matches!(self.jobs.get(&job), None | Some(OutputPhase::StagedRecording(_) | OutputPhase::Staged)) {
             self.enter(job, OutputPhase::CommitRecording, OutputState::Committing);
         }
     }
@@ -178,6 +209,10 @@ impl DirectOutputs {
 
     pub fn recorded(&mut self, job: JobId, state: &OutputState, now: Millis) {
         match (self.jobs.get_mut(&job), state) {
+            (Some(OutputPhase::StagedRecording(deferred)), OutputState::Staged) => {
+                self.effects.extend(deferred.drain(..).map(OutputEffect::Send));
+                self.jobs.insert(job, OutputPhase::Staged);
+            }
             (Some(phase @ OutputPhase::CommitRecording), OutputState::Committing) => {
                 *phase = OutputPhase::CommitAllowed;
                 self.effects.push_back(OutputEffect::AllowCommit(job));
@@ -309,6 +344,7 @@ impl AbortStage {
 mod tests {
     use super::*;
     use quipu_api::service::{Code, ServiceError};
+    use quipu_spec::ids::{AttemptId, Epoch, ShardId};
 
     const JOB: JobId = JobId(1);
 
@@ -327,6 +363,40 @@ mod tests {
     fn cancel(outputs: &mut DirectOutputs, ends_at: Millis) -> Vec<OutputEffect> {
         assert!(outputs.abort(JOB, ServiceError::new(Code::Cancelled, "").into(), ends_at));
         effects(outputs)
+    }
+
+    fn grant(shard: u64) -> Grant {
+        let lease = Lease { job: JOB, shard: ShardId(shard), attempt: AttemptId(1), epoch: Epoch(1) };
+        Grant { worker: WorkerId(1), lease, range: RowRange { first_row: shard, rows: 1 }, speculative: false }
+    }
+
+    /// Returns a job whose first two leases wait for the job log.
+    fn with_deferred_leases() -> DirectOutputs {
+        let mut outputs = DirectOutputs::default();
+        for shard in 0..2 {
+            outputs.leased(JOB);
+            assert!(outputs.defer(grant(shard)));
+        }
+        outputs
+    }
+
+    #[test]
+    fn first_leases_are_sent_once_the_job_log_has_the_output_state() {
+        let mut outputs = with_deferred_leases();
+        assert_eq!(effects(&mut outputs), [OutputEffect::Send(grant(0)), OutputEffect::Send(grant(1))]);
+        assert!(!outputs.defer(grant(2)));
+    }
+
+    #[test]
+    fn withdrawn_lease_is_not_sent() {
+        let mut outputs = with_deferred_leases();
+        outputs.withdraw(grant(0).lease);
+        assert_eq!(effects(&mut outputs), [OutputEffect::Send(grant(1))]);
+    }
+
+    #[test]
+    fn deferred_leases_of_a_cancelled_job_are_not_sent() {
+        assert_eq!(cancel(&mut with_deferred_leases(), ABORT_WAIT_MS), [OutputEffect::StartAbort(JOB)]);
     }
 
     #[test]

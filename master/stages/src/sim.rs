@@ -4,7 +4,7 @@
 
 use crate::graph::{FinalStage, LOSSES_MAX, REWRITES_MAX, StageGraph, StageOutput, WindowPlan};
 use crate::merge::MergeInput;
-use crate::outputs::{AbortOutcome, DirectOutputs, HeldEnd, OutputEffect};
+use crate::outputs::{AbortOutcome, DirectOutputs, Grant, HeldEnd, OutputEffect};
 use bytes::Bytes;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::reduce::{row_file, write_entry};
@@ -290,6 +290,8 @@ impl SimCluster {
             let SimLeader { proposals, events, error, .. } = &mut self.leader;
             match effect {
                 OutputEffect::Record(_, state) => proposals.push_back(SimRecord::Output(state)),
+                OutputEffect::Send(grant) if self.workers.contains(&grant.worker) => self.lease(grant),
+                OutputEffect::Send(_) => {}
                 OutputEffect::AllowCommit(_) => self.follow(),
                 OutputEffect::StartAbort(_) => {
                     let plan = JobPlan { rows_known: 1, ..plan() };
@@ -351,32 +353,31 @@ impl SimCluster {
         }
     }
 
+    fn lease(&mut self, grant: Grant) {
+        let SimLeader { graph, outputs, is_ending, events, attempts, .. } = &mut self.leader;
+        let Grant { worker, lease, range: units, .. } = grant;
+        let stage = Stage::from_id(lease.job).unwrap_or(Stage::Rows);
+        if stage != Stage::Abort {
+            if *is_ending || Stage::from_id(lease.job).is_some_and(|stage| !graph.is_active(stage)) {
+                return events.push_back(SchedulerEvent::ShardRejected { worker, lease });
+            }
+            outputs.leased(lease.job);
+            if outputs.defer(grant) {
+                return;
+            }
+        }
+        assert!(self.output_state.is_some(), "the next leader would not know that the job may have files");
+        let ranges = if stage == Stage::Merge { graph.key_ranges(units, &node(worker)).unwrap() } else { Vec::new() };
+        let sources = graph.sources(stage, units, &ranges).expect("the stage's inputs are computed");
+        attempts.push(SimAttempt { worker, lease, units, ranges, sources, file_list: graph.file_list().clone() });
+    }
+
     fn apply(&mut self, effect: Effect) -> Result<(), ServiceError> {
-        let SimLeader { graph, outputs, proposals, is_ending, abort_output, events, attempts, .. } = &mut self.leader;
+        let SimLeader { graph, outputs, proposals, is_ending, abort_output, .. } = &mut self.leader;
         let abort = Stage::Abort.id(JOB);
         match effect {
-            Effect::LeaseShard { worker, lease, .. }
-                if lease.job != abort
-                    && (*is_ending || Stage::from_id(lease.job).is_some_and(|stage| !graph.is_active(stage))) =>
-            {
-                events.push_back(SchedulerEvent::ShardRejected { worker, lease });
-            }
-            Effect::LeaseShard { worker, lease, first_row, rows, .. } => {
-                let (stage, units) = (Stage::from_id(lease.job).unwrap_or(Stage::Rows), RowRange { first_row, rows });
-                let ranges =
-                    if stage == Stage::Merge { graph.key_ranges(units, &node(worker)).unwrap() } else { Vec::new() };
-                let sources = graph.sources(stage, units, &ranges).expect("the stage's inputs are computed");
-                if stage != Stage::Abort {
-                    outputs.leased(lease.job);
-                }
-                attempts.push(SimAttempt {
-                    worker,
-                    lease,
-                    units,
-                    ranges,
-                    sources,
-                    file_list: graph.file_list().clone(),
-                });
+            Effect::LeaseShard { worker, lease, first_row, rows, speculative } => {
+                self.lease(Grant { worker, lease, range: RowRange { first_row, rows }, speculative });
             }
             Effect::RecordCompletion { job, lease, first_row, rows, .. } => {
                 let (units, output) = (RowRange { first_row, rows }, self.outputs.remove(&lease).unwrap());

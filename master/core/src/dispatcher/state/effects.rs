@@ -8,6 +8,7 @@ use crate::dispatcher::reducing;
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::{JobState, NodeState};
 use quipu_calc::reduce::JobReducers;
+use quipu_master_stages::outputs::Grant;
 use quipu_master_stages::partials::job_error;
 use quipu_master_store::record::OutputRecord;
 use quipu_master_store::sequencer::unix_ms;
@@ -15,14 +16,6 @@ use quipu_net::wire::{Lease, WorkerCommand};
 use quipu_scheduler::{Effect, RowRange, SchedulerEvent};
 use quipu_spec::ids::WorkerId;
 use quipu_spec::stage::Stage;
-
-/// A lease that the scheduler has granted, and that is not sent yet.
-pub(super) struct DeferredLease {
-    worker: WorkerId,
-    lease: Lease,
-    range: RowRange,
-    speculative: bool,
-}
 
 impl DispatcherState {
     /// Passes an event to the scheduler and executes the effects.
@@ -70,16 +63,14 @@ impl DispatcherState {
                 }
             }
             Effect::LeaseShard { worker, lease, first_row, rows, speculative } => {
-                self.lease(worker, lease, RowRange { first_row, rows }, speculative);
+                self.lease(Grant { worker, lease, range: RowRange { first_row, rows }, speculative });
             }
             Effect::AdoptShard { worker, held, lease, first_row, rows } => {
                 self.note_lease(lease);
                 self.leasing().adopt(worker, held, lease, RowRange { first_row, rows });
             }
             Effect::CancelAttempt { worker, lease } => {
-                if let Some(deferred) = self.deferred_leases.get_mut(&lease.job.owner()) {
-                    deferred.retain(|own| own.lease != lease);
-                }
+                self.outputs.withdraw(lease);
                 self.attempt_ended(&lease, cancelled_as, None);
                 self.peers.send(worker, WorkerCommand::CancelAttempt { lease });
             }
@@ -132,7 +123,8 @@ impl DispatcherState {
         }
     }
 
-    fn lease(&mut self, worker: WorkerId, lease: Lease, range: RowRange, speculative: bool) {
+    pub(super) fn lease(&mut self, grant: Grant) {
+        let Grant { worker, lease, range, speculative } = grant;
         if Stage::from_id(lease.job) == Some(Stage::Abort) {
             if let Some(abort) = self.aborts.get(&lease.job.owner()).cloned() {
                 self.leasing().lease_abort(abort, worker, lease, speculative);
@@ -147,8 +139,8 @@ impl DispatcherState {
             return;
         }
         self.note_lease(lease);
-        if let Some(deferred) = self.deferred_leases.get_mut(&entry.id) {
-            return deferred.push(DeferredLease { worker, lease, range, speculative });
+        if self.outputs.defer(grant) {
+            return;
         }
         if let (Some(scan), None) = (&entry.scan, Stage::from_id(lease.job)) {
             scan.note_lease(range, entry.recorded().pass());
@@ -165,15 +157,6 @@ impl DispatcherState {
         }
         self.measure_lease(lease.job);
         self.show_progress(lease.job);
-    }
-
-    /// Sends those of the deferred leases that the scheduler still wants.
-    pub(super) fn send_deferred(&mut self, deferred: Vec<DeferredLease>) {
-        for DeferredLease { worker, lease, range, speculative } in deferred {
-            if self.core.wants(&lease) {
-                self.lease(worker, lease, range, speculative);
-            }
-        }
     }
 
     fn leasing(&mut self) -> Leasing<'_> {

@@ -60,9 +60,6 @@ pub(crate) struct DispatcherState {
     holders: RunHolders,
     storage: storage::CheckedStorage,
     outputs: DirectOutputs,
-    /// The leases that wait until the job log says that their job may have files. Otherwise the next leader might not
-    /// remove those files.
-    deferred_leases: BTreeMap<JobId, Vec<effects::DeferredLease>>,
     /// The abort stages that are in the scheduler, keyed by job.
     aborts: BTreeMap<JobId, AbortStage>,
     housekeeping: Housekeeping,
@@ -86,7 +83,6 @@ impl DispatcherState {
             stages: BTreeMap::new(),
             holders: RunHolders::default(),
             outputs: DirectOutputs::default(),
-            deferred_leases: BTreeMap::new(),
             aborts: BTreeMap::new(),
             housekeeping: Housekeeping::default(),
             spans: JobSpans::default(),

@@ -95,11 +95,13 @@ impl DispatcherState {
         while let Some(effect) = self.outputs.next_effect() {
             match effect {
                 OutputEffect::Record(job, state) => {
-                    if state == Some(OutputState::Staged) {
-                        self.deferred_leases.entry(job).or_default();
-                    }
                     let command = Command::SetOutput { job, epoch: self.ctx.epoch, state: state.clone() };
                     self.ctx.propose(command, move |outcome| DispatcherMessage::OutputRecorded(job, state, outcome));
+                }
+                OutputEffect::Send(grant) => {
+                    if self.core.wants(&grant.lease) {
+                        self.lease(grant);
+                    }
                 }
                 OutputEffect::AllowCommit(job) => {
                     if let Some(entry) = self.ctx.job(job) {
@@ -118,14 +120,6 @@ impl DispatcherState {
         state: Option<OutputState>,
         outcome: Result<CommandOutcome, StoreError>,
     ) {
-        let is_deposed =
-            outcome.as_ref().map_or_else(StoreError::is_leadership_change, |own| matches!(own, CommandOutcome::Stale));
-        if state == Some(OutputState::Staged)
-            && let Some(deferred) = self.deferred_leases.remove(&job)
-            && !is_deposed
-        {
-            self.send_deferred(deferred);
-        }
         match outcome {
             Ok(CommandOutcome::Stale) => return,
             // Until all masters are upgraded, the output state cannot be stored, and only this leader knows it.
