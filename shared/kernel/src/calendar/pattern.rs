@@ -89,6 +89,8 @@ pub fn format(precision: Precision, value: i64, pattern: &str) -> Result<String,
         };
         parts.set_offset(Offset::from_seconds(offset as i32).ok());
         parts.set_iana_time_zone(Some(name.to_owned()));
+        // `%s` rounds down, like `%S`. By itself, `jiff` would round towards 1970.
+        parts.set_timestamp(jiff::Timestamp::from_second(value.div_euclid(1_000_000)).ok());
     }
     Ok(parts.to_string(pattern)?)
 }

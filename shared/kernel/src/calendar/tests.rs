@@ -259,6 +259,14 @@ fn numeric_patterns_are_formatted_like_other_patterns() {
 }
 
 #[test]
+fn unix_time_in_a_pattern_rounds_down() {
+    let at = moment("1969-12-31T23:59:58.75Z");
+    for precision in [Precision::Microsecond, Precision::Zoned(Zone::named("Europe/Berlin").unwrap())] {
+        assert_eq!(format(precision, at, "%s %S%.f").as_deref(), Ok("-2 58.75"));
+    }
+}
+
+#[test]
 fn date_patterns_follow_strftime_rules() {
     let at = moment("2024-02-29T13:05:07.25Z");
     let berlin = Zone::named("Europe/Berlin").unwrap();
