@@ -210,7 +210,9 @@ impl OutputTarget {
     /// Records the files of the job's input, and its columns without values, whose types are only guesses.
     pub fn note_input(&mut self, input: &crate::OpenDataset) {
         self.empty_columns = UntypedColumns::new(input);
-        self.input_files = input.parts().iter().map(|part| name_of(&part.name).to_owned()).collect();
+        if self.mode == CommitMode::OverwritePartitions {
+            self.input_files = input.parts().iter().map(|part| name_of(&part.name).to_owned()).collect();
+        }
     }
 
     /// Returns the version of the output dataset that the job read, if the job replaces rows of that dataset.
@@ -329,7 +331,7 @@ impl DatasetWriter {
             formulas,
             types: BTreeMap::new(),
             columns: BTreeMap::new(),
-            fingerprint: repeat::fingerprint(&spec, &origin, mode, read.is_some()),
+            fingerprint: repeat::fingerprint(&spec, &origin, (mode, &options.partition_by), read.is_some()),
             spellings: BTreeMap::new(),
             directory: None,
             is_deletion: false,

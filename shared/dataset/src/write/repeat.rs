@@ -50,7 +50,7 @@ pub struct TableOrigin {
 pub(super) fn fingerprint(
     spec: &JobSpec,
     origin: &RunOrigin,
-    mode: CommitMode,
+    (mode, partition_by): (CommitMode, &[String]),
     reads_output: bool,
 ) -> BTreeMap<String, String> {
     let (kind, input, columns) = match &spec.kind {
@@ -92,6 +92,11 @@ pub(super) fn fingerprint(
     // Every mode can create a dataset, so a run that does matches all of them.
     if mode != CommitMode::Create {
         values.push(("mode".into(), json!([mode, mode.replaces_rows() && reads_output])));
+    }
+    // The other modes follow the dataset, whose partitions a later run may change. The format is left out, because
+    // `map` and `submit` have different defaults.
+    if matches!(mode, CommitMode::Create | CommitMode::Overwrite) {
+        values.push(("partitions".into(), json!(partition_by)));
     }
     if !origin.cells.is_empty() {
         values.push(("formulas".into(), json!(origin.cells)));
@@ -153,7 +158,7 @@ impl OutputTarget {
         let mut spec = JobSpec::new(JobKind::Eval { formulas: Vec::new() });
         spec.queue.namespace = namespace;
         let mut writer = DatasetWriter::new(self, spec, Codec::Snappy);
-        writer.run.fingerprint.retain(|name, _| !["job", "query", "division"].contains(&name.as_str()));
+        writer.run.fingerprint.retain(|name, _| !["job", "query", "division", "partitions"].contains(&name.as_str()));
         let (manifest, own) = (writer.dir.manifest()?.manifest, writer.run.fingerprint.get("workbook"));
         Ok(manifest.run_like(&writer.run.id).is_some_and(|run| {
             own.is_some()
