@@ -18,11 +18,11 @@ fn run_of(job: &OpenJob, storage: &SharedStorage) -> Result<WorkerRun, AttemptFa
 
 /// Returns the rows of `compute` if the job's commit will be allowed, so that the job fails before it writes any files.
 /// An object store is asked while the rows are computed.
-pub(crate) fn checked(
+pub(crate) fn checked<T>(
     task: &ShardTask,
     storage: &SharedStorage,
-    compute: impl FnOnce() -> Result<ProgramOutput, AttemptFailure>,
-) -> Result<ProgramOutput, AttemptFailure> {
+    compute: impl FnOnce() -> Result<T, AttemptFailure>,
+) -> Result<T, AttemptFailure> {
     let ShardTask { job, first_row, .. } = task;
     if !job.spec.worker_commits() || job.sink_checked.try_lock().is_some_and(|has_passed| *has_passed) {
         return compute();

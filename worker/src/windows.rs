@@ -9,8 +9,8 @@ use quipu_calc::program::{ProgramInput, ProgramOutput, RunError};
 use quipu_calc::reduce::RunIndex;
 use quipu_calc::windows::WindowPass;
 use quipu_dataset::windows::{
-    ChunkSink, FAILURES_KEY, HeldArguments, HeldValues, KeyedChunks, PartitionScan, ScanInput, WindowError,
-    failure_chunks, failures_of, partition, value_keys, values_within,
+    ChunkSink, FAILURES_KEY, HeldArguments, HeldValues, KeyedChunks, PartitionScan, ScanInput, ShardArguments,
+    WindowError, failures_of, value_keys, values_within,
 };
 use quipu_net::wire::RunSource;
 use quipu_spec::block::RowError;
@@ -96,25 +96,25 @@ pub(crate) fn lookups(
 pub(crate) fn keep_arguments(
     reader: RunReader<'_>,
     level: u8,
-    mut output: ProgramOutput,
+    mut arguments: ShardArguments,
 ) -> Result<ProgramOutput, AttemptFailure> {
     let (pass, mut run) = (pass_of(reader.task, level)?, ChunkWriter::new(reader));
-    output.errors.iter_mut().for_each(|error| pass.name_call(error));
-    if reader.task.job.spec.fails_with(output.failed) {
-        return Ok(output);
+    arguments.output.errors.iter_mut().for_each(|error| pass.name_call(error));
+    if reader.task.job.spec.fails_with(arguments.output.failed) {
+        return Ok(ProgramOutput { charge: None, ..arguments.output });
     }
     if let Some(held) = held_windows(reader, level)
-        && let Some(arguments) = HeldArguments::new(pass, &output, &held.budget)?
+        && let Some(columns) = HeldArguments::new(pass, &arguments, &held.budget)?
     {
         // The columns stay in memory, but the master expects a run from every accepted shard. Write a placeholder run
         // with only the failures and the row count.
-        run.write(failure_chunks(&output)?)?;
-        run.write(vec![(HELD_KEY, output.rows.to_le_bytes().into())])?;
-        held.arguments.lock().insert(run.id(), Arc::new(arguments));
+        run.write(arguments.failure_chunks()?)?;
+        run.write(vec![(HELD_KEY, arguments.output.rows.to_le_bytes().into())])?;
+        held.arguments.lock().insert(run.id(), Arc::new(columns));
     } else {
-        run.write(partition(pass, &output)?)?;
+        run.write(arguments.partition(pass)?)?;
     }
-    Ok(ProgramOutput { bytes: run.finish()?, errors: Vec::new(), charge: None, ..output })
+    Ok(ProgramOutput { bytes: run.finish()?, errors: Vec::new(), charge: None, ..arguments.output })
 }
 
 /// Computes the window function values of a partition, and stores them. If other shards hold the needed

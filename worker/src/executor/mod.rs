@@ -18,6 +18,7 @@ use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::range_index::record_after;
 use quipu_calc::table::dataset::{PartBytes, PartSlices};
 use quipu_dataset::SharedStorage;
+use quipu_dataset::windows::ShardArguments;
 use quipu_net::wire::FileRange;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::error::Code;
@@ -167,13 +168,15 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
         TaskInput::Here(input) => input,
     };
     let rows = task.first_row..task.first_row + task.rows;
+    if let Some(Stage::Window(level, _)) = stage {
+        let arguments =
+            || window_arguments(task, level, &rows, (input, &windows::lookups(reader, &rows, input)?), args);
+        return windows::keep_arguments(reader, level, commit::checked(task, storage, arguments)?);
+    }
     let run_as = |rows: Range<u64>, other: Option<&JobProgram>| -> Result<ProgramOutput, AttemptFailure> {
         Ok(run(task, other, rows.clone(), input, &windows::lookups(reader, &rows, input)?, args)?)
     };
     let run = |rows: Range<u64>| commit::checked(task, storage, || run_as(rows, None));
-    if let Some(Stage::Window(level, _)) = stage {
-        return windows::keep_arguments(reader, level, run(rows)?);
-    }
     let Some(sink) = task.job.sink.get() else {
         let output = run(rows.clone())?;
         return match &*task.job.spec {
@@ -200,6 +203,24 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
     stages::write_run(reader, sink, output)
 }
 
+/// Evaluates the arguments of the window functions at `level`. They are encoded only for the cache.
+fn window_arguments(
+    task: &ShardTask,
+    level: u8,
+    rows: &Range<u64>,
+    (input, lookups): (&ProgramInput, &[Arc<LoadedLookup>]),
+    args: &ExecutorArgs,
+) -> Result<ShardArguments, AttemptFailure> {
+    let pass = windows::pass_of(task, level)?;
+    if task.job.spec.queue.cache && args.cache.is_some() {
+        return Ok(ShardArguments::decode(pass, run(task, None, rows.clone(), input, lookups, args)?)?);
+    }
+    let parts = dataset_parts(task, input, &args.storage)?;
+    let input = (parts.as_ref().unwrap_or(input), lookups);
+    let (output, batches) = pass.arguments.run_unencoded(rows.clone(), input, &task.control, &args.memory)?;
+    Ok(ShardArguments { output, batches })
+}
+
 /// Evaluates rows with the program of the task's stage, or with `other` if it is given. Outputs of `other` are not
 /// cached.
 fn run(
@@ -215,13 +236,8 @@ fn run(
         (None, Some(Stage::Window(level, _))) => &windows::pass_of(task, level)?.arguments,
         _ => task.job.program()?,
     };
-    let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
-    let input = match input {
-        ProgramInput::Records(pulled) if is_dataset => &ProgramInput::Dataset(Arc::new(
-            parse_spans(pulled, storage)?.locate(task.job.schema()?).map_err(RunError::from_table_error)?,
-        )),
-        input => input,
-    };
+    let parts = dataset_parts(task, input, storage)?;
+    let input = parts.as_ref().unwrap_or(input);
     let cache = if task.job.spec.queue.cache && other.is_none() { cache.as_ref() } else { None };
     let entry =
         cache.and_then(|cache| Some((cache, task.job.fingerprints.for_shard(program, &range, input, &task.control)?)));
@@ -234,6 +250,21 @@ fn run(
         tracing::error!(error = %error, "write to the cache (worker.cache_dir)");
     }
     Ok(output)
+}
+
+/// Locates the files of a dataset's shard, if `input` is their encoded list.
+fn dataset_parts(
+    task: &ShardTask,
+    input: &ProgramInput,
+    storage: &Arc<SharedStorage>,
+) -> Result<Option<ProgramInput>, RunError> {
+    let (ProgramInput::Records(pulled), JobKind::Map { input: TableInput::Dataset(_), schema, .. }) =
+        (input, &task.job.spec.kind)
+    else {
+        return Ok(None);
+    };
+    let parts = parse_spans(pulled, storage)?.locate(schema).map_err(RunError::from_table_error)?;
+    Ok(Some(ProgramInput::Dataset(Arc::new(parts))))
 }
 
 fn parse_spans(pulled: &Bytes, storage: &Arc<SharedStorage>) -> Result<PartSlices, RunError> {

@@ -1,6 +1,8 @@
 //! The values of window functions for a shard's rows. They are addressed by row number, so no key index is needed.
 
 use quipu_spec::block::{Column, RowState, Values};
+use std::hint::select_unpredictable;
+use std::ops::Range;
 
 /// The results of the window function calls that one scan computed.
 #[derive(Debug)]
@@ -26,21 +28,36 @@ impl WindowValues {
         (size_of_val(&*self.positions) + self.calls.iter().map(bytes).sum::<usize>()) as u64
     }
 
+    /// Returns the range of `positions`, if they are consecutive.
+    fn adjacent(&self, positions: &[u32]) -> Option<Range<usize>> {
+        let range = *positions.first()? as usize..*positions.last()? as usize + 1;
+        (self.is_ordered && range.start > 0 && range.len() == positions.len()).then_some(range)
+    }
+
     /// Fills `out` with the results of window call `call` for the block that begins at `first_row`. If `offsets` is
     /// set, only the rows at those offsets in the block are included.
     pub(crate) fn fill(&self, call: usize, first_row: u64, offsets: Option<&[u32]>, out: &mut Values) {
         let (values, first) = (&self.calls[call], first_row.wrapping_sub(self.first_row) as usize);
-        if self.is_complete
-            && offsets.is_none()
+        if offsets.is_none()
             && let Some(positions) = self.positions.get(first..first.saturating_add(out.states.len()))
         {
-            let adjacent = first + 1..first + 1 + positions.len();
-            out.column = match &values.column {
-                Column::Int(all) if self.is_ordered => Column::Int(all[adjacent].to_vec()),
-                Column::Float(all) if self.is_ordered => Column::Float(all[adjacent].to_vec()),
-                column => column.gather(positions),
-            };
-            return;
+            if let Some(adjacent) = self.adjacent(positions) {
+                if !self.is_complete {
+                    for (state, own) in out.states.iter_mut().zip(&values.states[adjacent.clone()]) {
+                        *state = select_unpredictable(*state == RowState::Valid, *own, *state);
+                    }
+                }
+                out.column = match &values.column {
+                    Column::Int(all) => Column::Int(all[adjacent].to_vec()),
+                    Column::Float(all) => Column::Float(all[adjacent].to_vec()),
+                    column => column.gather(positions),
+                };
+                return;
+            }
+            if self.is_complete {
+                out.column = values.column.gather(positions);
+                return;
+            }
         }
         let position = |offset: usize| self.positions.get(first.wrapping_add(offset)).copied().unwrap_or(0);
         let positions: Vec<u32> = match offsets {

@@ -8,6 +8,7 @@ use super::run::Rows;
 use super::{JobProgram, ProgramInput};
 use crate::error::{RunError, StepError};
 use arrow_array::{Array, ArrayRef, RecordBatch};
+use arrow_schema::ArrowError;
 use parking_lot::Mutex;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
@@ -15,7 +16,7 @@ use quipu_spec::block::{Block, Column, RowState, Texts, Values};
 use quipu_spec::job::{Scalar, TableFormat, TableSchema};
 use quipu_table::columnar::{ColumnarFile, ColumnarReader, KeptPages, RowsRequest, Source, unfolded_bytes, unpack};
 use quipu_table::dataset::OpenParts;
-use quipu_table::render::{ColumnarWriteError, ColumnarWriter, ColumnsRenderer, OutputColumns};
+use quipu_table::render::{ColumnarWriteError, ColumnarWriter, ColumnsRenderer, OutputColumns, compacted};
 use quipu_table::{TableError, TableFile};
 use std::ops::Range;
 use std::sync::Arc;
@@ -215,6 +216,9 @@ impl<'a> ColumnarRows<'a> {
             (None, None) => render(out),
             (None, Some(writer)) => {
                 let bytes = written_bytes(batch, values);
+                if out.is_unencoded() {
+                    return writer.keep(bytes, out, |columns| columns.convert_batch(batch, values));
+                }
                 writer.write(bytes, out, |writer, out| writer.write_batch(block.first_row, batch, values, out))
             }
         }
@@ -318,6 +322,8 @@ fn computed_bytes(values: &Values) -> u64 {
 const CELL_BYTES: u64 = 16;
 /// The number of copies of a row in memory during columnar output: as arrays, encoded, and in the output buffer.
 pub(super) const COPIES_WRITTEN: u64 = 3;
+/// The number of copies of a row for an unencoded output: as arrays, and compacted.
+const COPIES_KEPT: u64 = 2;
 
 /// A writer of columnar output that charges its buffers to the run's memory budget.
 struct ChargedWriter {
@@ -354,6 +360,26 @@ impl ChargedWriter {
         })
     }
 
+    /// Like [`Self::write`], for an unencoded output.
+    fn keep(
+        &mut self,
+        bytes: u64,
+        out: &mut ShardText,
+        convert: impl FnOnce(&OutputColumns) -> Result<RecordBatch, ArrowError>,
+    ) -> Result<(), StepError> {
+        let unwritable = |error| RunError::Output(format!("write rows: {error}"));
+        self.memory.grow(&mut self.charge, bytes.saturating_mul(COPIES_KEPT))?;
+        let batch = convert(self.writer.columns()).and_then(|batch| compacted(&batch)).map_err(unwritable)?;
+        self.charge.shrink_to(0);
+        if batch.num_rows() == 0 {
+            return Ok(());
+        }
+        // Buffers may be shared with the input or with other batches, so count only the rows' part of them.
+        let sizes = batch.columns().iter().map(|column| column.to_data().get_slice_memory_size());
+        let bytes = sizes.sum::<Result<_, _>>().map_err(unwritable)?;
+        Ok(out.push(batch, bytes)?)
+    }
+
     fn finish(&mut self, out: &mut ShardText) -> Result<(), StepError> {
         self.write(self.writer.buffered_bytes(), out, ColumnarWriter::finish)
     }
@@ -387,6 +413,9 @@ impl<R: Rows> Rows for RowsInColumns<R> {
         }
         let Some(writer) = &mut self.writer else { return self.rows.render(block, values, out) };
         let bytes = block.columns.iter().map(column_bytes).chain(values.iter().map(computed_bytes)).sum();
+        if out.is_unencoded() {
+            return writer.keep(bytes, out, |columns| columns.convert_block(block, values));
+        }
         writer.write(bytes, out, |writer, out| writer.write_block(block, values, out))
     }
 

@@ -1,5 +1,6 @@
 //! The output buffer of a shard. Memory is charged before it is allocated.
 
+use arrow_array::RecordBatch;
 use quipu_kernel::budget::{Charge, OverBudget};
 use quipu_kernel::memory::RunMemory;
 use quipu_table::render::RowText;
@@ -19,6 +20,9 @@ const SHARD_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The output buffer of a shard. It holds the rows as text or in a columnar format.
 pub(super) struct ShardText {
     text: RowText,
+    /// The rows so far, if they stay unencoded. `text` is then empty.
+    batches: Option<Vec<RecordBatch>>,
+    batch_bytes: usize,
     charge: Charge,
     memory: Arc<RunMemory>,
 }
@@ -28,7 +32,30 @@ impl ShardText {
     pub(super) fn new(memory: &Arc<RunMemory>, guess: u64) -> Result<Self, OverBudget> {
         let capacity = guess.min(CAPACITY_BYTES_MAX);
         let charge = memory.charge(capacity)?;
-        Ok(Self { text: RowText::with_limit(capacity as usize), charge, memory: Arc::clone(memory) })
+        let text = RowText::with_limit(capacity as usize);
+        Ok(Self { text, batches: None, batch_bytes: 0, charge, memory: Arc::clone(memory) })
+    }
+
+    /// Creates an output that keeps its rows as record batches.
+    pub(super) fn unencoded(memory: &Arc<RunMemory>) -> Result<Self, OverBudget> {
+        Ok(Self { batches: Some(Vec::new()), ..Self::new(memory, 0)? })
+    }
+
+    pub(super) fn is_unencoded(&self) -> bool {
+        self.batches.is_some()
+    }
+
+    /// Adds rows that take `bytes` to an unencoded output.
+    pub(super) fn push(&mut self, batch: RecordBatch, bytes: usize) -> Result<(), OverBudget> {
+        self.memory.grow(&mut self.charge, bytes as u64)?;
+        self.batch_bytes += bytes;
+        self.batches.get_or_insert_default().push(batch);
+        Ok(())
+    }
+
+    /// Takes the rows of an unencoded output. They stay charged.
+    pub(super) fn take_batches(&mut self) -> Vec<RecordBatch> {
+        self.batches.take().unwrap_or_default()
     }
 
     /// Calls `render` to write rows. While it returns false, grows the buffer and calls it again.
@@ -75,15 +102,15 @@ impl ShardText {
 
     /// Whether the output is so large that the shard should end after the current block.
     pub(super) fn is_long(&self) -> bool {
-        self.text.len() >= SHARD_BYTES_MAX
+        self.text.len() + self.batch_bytes >= SHARD_BYTES_MAX
     }
 
     /// Returns the output bytes, and the memory charge that covers them.
     pub(super) fn into_bytes(self) -> (Vec<u8>, Charge) {
-        let Self { text, mut charge, .. } = self;
+        let Self { text, batch_bytes, mut charge, .. } = self;
         let mut bytes = text.into_bytes();
         bytes.shrink_to_fit();
-        charge.shrink_to(bytes.len() as u64);
+        charge.shrink_to((bytes.len() + batch_bytes) as u64);
         (bytes, charge)
     }
 }

@@ -40,7 +40,7 @@ use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar, 
 use quipu_table::columnar::{ROW_BYTES_AT_ONCE, part_of_block};
 use quipu_table::render::{RESULT_BYTES_GUESS, RowRenderer};
 use std::borrow::Cow;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -74,19 +74,47 @@ impl JobProgram {
         control: &Arc<RunControl>,
         memory: &Arc<RunMemory>,
     ) -> Result<ProgramOutput, RunError> {
+        self.run_task(&ShardRun {
+            range,
+            input,
+            lookups,
+            control,
+            memory,
+            depends_on_end: Cell::default(),
+            batches: None,
+        })
+    }
+
+    /// Like [`Self::run_with`], but returns the rows of an Arrow output as record batches instead of encoding them. The
+    /// output's charge covers them.
+    #[doc(hidden)]
+    pub fn run_unencoded(
+        &self,
+        range: Range<u64>,
+        (input, lookups): (&ProgramInput, &[Arc<LoadedLookup>]),
+        control: &Arc<RunControl>,
+        memory: &Arc<RunMemory>,
+    ) -> Result<(ProgramOutput, Vec<RecordBatch>), RunError> {
+        let (rows, depends_on_end) = (RefCell::default(), Cell::default());
+        let batches = (self.spec.format == RowFormat::Arrow).then_some(&rows);
+        let output = self.run_task(&ShardRun { range, input, lookups, control, memory, depends_on_end, batches })?;
+        Ok((output, rows.into_inner()))
+    }
+
+    fn run_task(&self, task: &ShardRun<'_>) -> Result<ProgramOutput, RunError> {
         if self.spec.selects_rows() {
             return Err(RunError::Input("a shard cannot sort or limit rows; compile JobSpec::shard_spec".into()));
         }
-        let task = ShardRun { range, input, lookups, control, memory, depends_on_end: Cell::default() };
+        let ShardRun { control, memory, .. } = *task;
         let beside_others = {
             let _entered = memory.enter();
-            run_shard(&task, self)
+            run_shard(task, self)
         };
         let result = match beside_others {
             Err(StepError::Memory(over)) if !over.is_final() => {
                 let (_alone, has_all) = memory.enter_alone(|| control.check().is_err());
                 control.begin();
-                run_shard(&task, self).map_err(|error| match error {
+                run_shard(task, self).map_err(|error| match error {
                     // Outputs that were not fetched yet still hold memory. Return `RunError::Input`, which has no error
                     // code, so that the shard is retried.
                     StepError::Memory(over) if !has_all => {
@@ -118,8 +146,8 @@ impl JobProgram {
         else {
             return Err(RunError::Input("the shards of this job have no record batches".into()));
         };
-        let (task, _entered) =
-            (ShardRun { range, input, lookups, control, memory, depends_on_end: Cell::default() }, memory.enter());
+        let task = ShardRun { range, input, lookups, control, memory, depends_on_end: Cell::default(), batches: None };
+        let _entered = memory.enter();
         let rows = ColumnarRows::open(&task.range, input, self, schema, memory, Some((output, sink)));
         task.finish(&self.spec, rows.and_then(|rows| Shard::new(&task, self, 0)?.run(rows)))
     }
@@ -133,6 +161,8 @@ pub(super) struct ShardRun<'a> {
     pub(super) memory: &'a Arc<RunMemory>,
     /// Set if the output of any row may depend on where `range` ends, because of a [cutoff](super::cutoff).
     pub(super) depends_on_end: Cell<bool>,
+    /// Receives the rows at the end of the shard, if they are not encoded.
+    batches: Option<&'a RefCell<Vec<RecordBatch>>>,
 }
 
 impl ShardRun<'_> {
@@ -492,7 +522,10 @@ impl<'a> Shard<'a> {
             reduced: &prepared.reduced,
             charge: task.memory.charge(0)?,
             reducers: prepared.reducers.clone(),
-            out: ShardText::new(task.memory, if prepared.reducers.is_some() { 0 } else { capacity })?,
+            out: match task.batches {
+                Some(_) => ShardText::unencoded(task.memory)?,
+                None => ShardText::new(task.memory, if prepared.reducers.is_some() { 0 } else { capacity })?,
+            },
             rows: 0,
             failed: 0,
             errors: Vec::new(),
@@ -526,6 +559,11 @@ impl<'a> Shard<'a> {
         let is_grouped = self.reducers.as_mut().is_some_and(|reducers| reducers.groups().is_some());
         if on_error == OnError::Fail && self.reducers.as_ref().is_some_and(JobReducers::has_only_sums_and_counts) {
             self.formulas.only_for_sums(&self.reduced.columns);
+        }
+        if let Some(groups) = self.reducers.as_mut().and_then(JobReducers::groups) {
+            let columns = self.reduced.columns.iter().zip(&groups.plan().columns);
+            let converted = columns.filter(|(_, ty)| matches!(ty, ColumnType::Float | ColumnType::Decimal(_)));
+            self.formulas.convert_mixed_results(converted.map(|(formula, _)| *formula));
         }
         let wants_inputs = self.reducers.as_ref().is_none_or(JobReducers::wants_inputs);
         // A scan supplies exactly the shard's blocks, but their row numbers may lie outside the shard's range.
@@ -621,6 +659,9 @@ impl<'a> Shard<'a> {
         }
         threshold.map_or(Ok(()), Threshold::finish)?;
         rows.finish(&mut self.out)?;
+        if let Some(batches) = self.task.batches {
+            batches.replace(self.out.take_batches());
+        }
         let empty = ShardText::new(self.task.memory, 0)?;
         let (bytes, charge) = std::mem::replace(&mut self.out, empty).into_bytes();
         Ok(self.output(bytes.into(), Some(charge), rows_left))

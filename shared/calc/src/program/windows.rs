@@ -29,7 +29,7 @@ pub use crate::row_number::{ROW_NUMBER, reads_row_number};
 
 /// The number of partitions into which a scan with group keys is divided. At most this many slots can work on the scan
 /// in parallel.
-const PARTITIONS: u64 = 32;
+pub const PARTITIONS: u64 = 32;
 const TEXT_BYTES_GUESS: usize = 256;
 const ARGUMENT: &str = "window argument ";
 

@@ -3,7 +3,7 @@
 use super::local::LocalTable;
 use crate::temporary::scratch_file;
 use crate::windows::{
-    ChunkSink, FAILURES_KEY, KeyedChunks, PartitionScan, ScanInput, failures_of, partition, value_keys, values_of,
+    ChunkSink, FAILURES_KEY, KeyedChunks, PartitionScan, ScanInput, ShardArguments, failures_of, value_keys, values_of,
 };
 use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
@@ -82,12 +82,12 @@ impl<'a> LocalLookups<'a> {
             // pass's results.
             lookups.retain(|name, _| pass.arguments.spec().lookups.contains_key(*name));
             let lookups = Vec::from_iter(lookups.into_values());
-            let output = pass.arguments.run_with(shard.clone(), &input, &lookups, &control, &table.memory);
-            let mut output = output.map_err(io::Error::other)?;
+            let computed = pass.arguments.run_unencoded(shard.clone(), (&input, &lookups), &control, &table.memory);
+            let (mut output, batches) = computed.map_err(io::Error::other)?;
             output.errors.iter_mut().for_each(|error| pass.name_call(error));
-            self.write(partition(pass, &output).map_err(io::Error::other)?, &mut arguments)?;
-            failures.entry(number).or_default().extend(arguments.remove(&FAILURES_KEY).unwrap_or_default());
             next = shard.end - output.rows_left;
+            self.write(ShardArguments { output, batches }.partition(pass)?, &mut arguments)?;
+            failures.entry(number).or_default().extend(arguments.remove(&FAILURES_KEY).unwrap_or_default());
         }
         Ok((arguments, failures))
     }

@@ -131,9 +131,16 @@ fn column_type(ty: &DataType) -> (ColumnType, ResultColumn) {
 /// Converts an Arrow array of a formula's results back to [`Values`].
 pub(super) fn values_of(array: &ArrayRef, first_row: u64) -> Values {
     let column = column_of_array(array).expect("a formula has this type");
-    let mut states = vec![RowState::Valid; array.len()];
-    if let Some(valid) = array.nulls() {
-        (!valid.inner()).set_indices().for_each(|row| states[row] = RowState::Null);
-    }
+    let mut states = Vec::new();
+    append_states(&mut states, array);
     Values { first_row, column, states, errors: Vec::new() }
+}
+
+/// Appends the state of each row of `array`.
+pub(super) fn append_states(states: &mut Vec<RowState>, array: &ArrayRef) {
+    let first = states.len();
+    states.resize(first + array.len(), RowState::Valid);
+    if let Some(valid) = array.nulls() {
+        (!valid.inner()).set_indices().for_each(|row| states[first + row] = RowState::Null);
+    }
 }

@@ -3,12 +3,12 @@
 use super::coded::CodedKeys;
 use super::groups::ScanGroups;
 use super::numbered::NumberedRows;
-use super::{WindowError, argument_batches, partition_members};
+use super::{ShardArguments, WindowError, partition_members};
+use crate::sort::estimated_bytes;
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::ArrowError;
 use parking_lot::Mutex;
 use quipu_calc::budget::{ByteBudget, Charge};
-use quipu_calc::program::ProgramOutput;
 use quipu_calc::windows::{WindowPass, WindowScan};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,17 +29,18 @@ pub struct HeldArguments {
 }
 
 impl HeldArguments {
-    /// Keeps a shard's output of [`WindowPass::arguments`]. Returns `None` if it has no rows or exceeds `budget`.
+    /// Keeps a shard's arguments. Returns `None` if they have no rows or exceed `budget`.
     ///
     /// # Errors
-    /// If `output` was not produced by the argument program of `pass`.
+    /// If `arguments` were not produced by the argument program of `pass`.
     pub fn new(
         pass: &WindowPass,
-        output: &ProgramOutput,
+        arguments: &ShardArguments,
         budget: &Arc<ByteBudget>,
     ) -> Result<Option<Self>, WindowError> {
-        let Ok(mut charge) = budget.charge(output.bytes.len() as u64) else { return Ok(None) };
-        let (mut batches, mut coded) = (argument_batches(pass, output)?, BTreeMap::new());
+        let bytes: usize = arguments.batches.iter().map(|batch| estimated_bytes(batch.columns())).sum();
+        let Ok(mut charge) = budget.charge(bytes as u64) else { return Ok(None) };
+        let (mut batches, mut coded) = (arguments.readable_rows()?, BTreeMap::new());
         // For `unique` in input order, the shard has already dropped the rows whose keys repeat.
         for scan in pass.scans.iter().filter(|scan| !(pass.drops_duplicates() && scan.order.is_empty())) {
             match CodedKeys::new(scan, &batches)? {

@@ -8,6 +8,7 @@
 //! runs all stages, it passes [`HeldArguments`] and [`HeldValues`] instead of chunks, for as long as they fit in memory.
 
 mod aggregate;
+mod arguments;
 mod coded;
 mod groups;
 mod held;
@@ -20,24 +21,22 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+pub use arguments::{ShardArguments, partition};
 pub use held::{HeldArguments, HeldValues};
 pub use scan::{ChunkSink, PartitionScan, ScanInput};
 
 use crate::encode::decode_messages;
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, BooleanArray, Int64Array, RecordBatch, UInt32Array};
+use arrow_array::{ArrayRef, Int64Array, RecordBatch, UInt32Array};
 use arrow_ipc::writer::StreamWriter;
 use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::{ArrowError, Schema, SortOptions};
-use arrow_select::filter::filter_record_batch;
-use arrow_select::take::take_record_batch;
 use bytes::Bytes;
 use numbered::{NumberedRows, window_values};
 use quipu_calc::lookup::LoadedLookup;
-use quipu_calc::program::ProgramOutput;
 use quipu_calc::program::{canonical_floats, numeric_keys};
 use quipu_calc::reduce::ReduceError;
-use quipu_calc::windows::{WindowPass, WindowScan};
+use quipu_calc::windows::{PARTITIONS, WindowScan};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::RowError;
 use quipu_spec::error::Code;
@@ -135,57 +134,15 @@ fn group_keys(scan: &WindowScan, batch: &RecordBatch) -> Result<Rows, ArrowError
 
 /// Returns each partition of a scan with group keys, and the rows of `batch` that belong to it.
 fn partition_members(scan: &WindowScan, batch: &RecordBatch) -> Result<Vec<(u64, UInt32Array)>, ArrowError> {
-    let (count, block) = (scan.partitions.end - scan.partitions.start, BLOCK_ROWS as usize);
-    let mut members = vec![Vec::new(); count as usize];
+    let (mut members, block) = (vec![Vec::new(); PARTITIONS as usize], BLOCK_ROWS as usize);
     for first in (0..batch.num_rows()).step_by(block) {
         let keys = group_keys(scan, &batch.slice(first, block.min(batch.num_rows() - first)))?;
         for (key, row) in keys.iter().zip(first as u32..) {
-            members[(xxh3_64(key.data()) % count) as usize].push(row);
+            members[(xxh3_64(key.data()) % PARTITIONS) as usize].push(row);
         }
     }
     members.iter_mut().for_each(Vec::shrink_to_fit);
     Ok(scan.partitions.clone().zip(members.into_iter().map(UInt32Array::from)).collect())
-}
-
-/// Returns the readable rows in one shard's output of [`WindowPass::arguments`].
-fn argument_batches(pass: &WindowPass, output: &ProgramOutput) -> Result<Vec<RecordBatch>, ArrowError> {
-    let (_, mut batches) = decode_messages(&[Bytes::copy_from_slice(pass.arguments.header()), output.bytes.clone()])?;
-    for batch in &mut batches {
-        if let Some(is_readable) = batch.column(0).nulls() {
-            *batch = filter_record_batch(batch, &BooleanArray::from(is_readable.inner().clone()))?;
-        }
-    }
-    Ok(batches)
-}
-
-/// Splits one shard's output of [`WindowPass::arguments`] into one chunk per partition, keyed by the partition number.
-///
-/// # Errors
-/// If `output` was not produced by the argument program of `pass`.
-pub fn partition(pass: &WindowPass, output: &ProgramOutput) -> Result<KeyedChunks, WindowError> {
-    let Some(all) = NumberedRows::new(&argument_batches(pass, output)?)? else { return failure_chunks(output) };
-    let mut chunks = Vec::new();
-    for scan in &pass.scans {
-        let batch = all.batch(&scan.columns, None)?;
-        let mut codec = ChunkCodec::new(batch.schema_ref())?;
-        if scan.keys.is_empty() {
-            chunks.push((scan.partitions.start, codec.encode(&batch)?));
-            continue;
-        }
-        for (partition, rows) in partition_members(scan, &batch)?.iter().filter(|(_, rows)| !rows.is_empty()) {
-            chunks.push((*partition, codec.encode(&take_record_batch(&batch, rows)?)?));
-        }
-    }
-    chunks.extend(failure_chunks(output)?);
-    Ok(chunks)
-}
-
-/// Returns the chunk that lists the failed rows of a shard's arguments, if there are any.
-///
-/// # Errors
-/// If the list cannot be encoded.
-pub fn failure_chunks(output: &ProgramOutput) -> Result<KeyedChunks, WindowError> {
-    Ok(if output.errors.is_empty() { Vec::new() } else { vec![(FAILURES_KEY, postcard::to_stdvec(&output.errors)?)] })
 }
 
 /// Returns the span length: the number of consecutive input rows whose window function results are stored under one

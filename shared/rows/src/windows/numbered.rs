@@ -1,9 +1,9 @@
 //! Arguments or values of window functions with their row numbers, which take no memory if they are consecutive.
 
-use super::aggregate::values_of;
+use super::aggregate::{append_states, values_of};
 use crate::sort::{bytes_of, estimated_bytes};
 use arrow_array::cast::AsArray;
-use arrow_array::types::Int64Type;
+use arrow_array::types::{Float64Type, Int64Type};
 use arrow_array::{ArrayRef, Int64Array, NullArray, RecordBatch, UInt16Array, UInt32Array, new_null_array};
 use arrow_buffer::ScalarBuffer;
 use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
@@ -156,6 +156,15 @@ fn repeated_texts(parts: &[(&NumberedRows, Range<usize>)], column: usize, bytes_
     Some(Values { column, states, ..Values::default() })
 }
 
+fn append(call: &mut Values, array: &ArrayRef) {
+    match &mut call.column {
+        Column::Int(ints) => ints.extend_from_slice(array.as_primitive::<Int64Type>().values()),
+        Column::Float(floats) => floats.extend_from_slice(array.as_primitive::<Float64Type>().values()),
+        column => column.append(&mut values_of(array, 0).column),
+    }
+    append_states(&mut call.states, array);
+}
+
 /// Collects the values that `parts`, which have the schema `types`, hold for the input `rows`.
 pub(super) fn window_values(types: &Schema, parts: &[&NumberedRows], rows: &Range<u64>) -> WindowValues {
     let [start, end] = [rows.start, rows.end].map(|row| 1_i64.saturating_add_unsigned(row));
@@ -198,9 +207,7 @@ pub(super) fn window_values(types: &Schema, parts: &[&NumberedRows], rows: &Rang
             if is_filled[index] {
                 continue;
             }
-            let mut more = values_of(&column.slice(stored.start, stored.len()), 0);
-            call.column.append(&mut more.column);
-            call.states.append(&mut more.states);
+            append(call, &column.slice(stored.start, stored.len()));
         }
         let (positions, next) = (&mut positions[(part.number(own.start) - first) as usize..], count + 1);
         count += stored.len() as u32;

@@ -7,7 +7,7 @@ use quipu_calc::budget::ByteBudget;
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{JobProgram, ProgramInput};
 use quipu_calc::table::{TableFile, columnar::infer_types};
-use quipu_calc::windows::{WindowCall, WindowFunction};
+use quipu_calc::windows::{WindowCall, WindowFunction, WindowPass};
 use quipu_calc::{FormulaLimits, TierChoice};
 use quipu_spec::block::{Column, RowState, Values};
 use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, OnError, RowFormat, SortKey, TableFormat, TableInput};
@@ -141,9 +141,9 @@ fn output_of(spec: &JobSpec, input: &ProgramInput, rows: u64, route: Route) -> R
     let scan = &pass.scans[0];
     let mut failures = Vec::new();
     let mut shards = [0..8_192, 8_192..rows].map(|rows| {
-        let output = run(&pass.arguments, rows, &[]);
-        failures.extend(output.errors.iter().cloned());
-        (partition(pass, &output).unwrap(), HeldArguments::new(pass, &output, memory.budget()).unwrap().unwrap())
+        let arguments = arguments_of(pass, rows, input);
+        failures.extend(arguments.output.errors.iter().cloned());
+        (arguments.partition(pass).unwrap(), HeldArguments::new(pass, &arguments, memory.budget()).unwrap().unwrap())
     });
     if scan.is_reversed {
         shards.reverse();
@@ -229,16 +229,26 @@ fn held_arguments_keep_the_first_row_of_each_key_in_order() {
     let spec = JobSpec { unique, on_error: OnError::Fail, ..sweep("i", 20_000, Some(order)) };
     let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
     let (pass, memory) = (&program.window_passes()[0], RunMemory::new(ByteBudget::new("memory", 1 << 30)));
-    let output = pass.arguments.run_with(0..20_000, &ProgramInput::Generated, &[], &Arc::default(), &memory).unwrap();
-    let held = HeldArguments::new(pass, &output, memory.budget()).unwrap().unwrap();
+    let arguments = arguments_of(pass, 0..20_000, &ProgramInput::Generated);
+    let held = HeldArguments::new(pass, &arguments, memory.budget()).unwrap().unwrap();
     let (batch, _) = held.batch(&pass.scans[0], None, &mut groups::ScanGroups::default()).unwrap();
     let mut seen = std::collections::HashSet::new();
     let expected = Vec::from_iter((19_500..20_000).filter(|i| i % 3 > 0 && seen.insert(i % 7)).map(|i| i + 1));
     assert_eq!(batch.column(0).as_primitive::<Int64Type>().values()[..], expected);
 }
 
-fn argument_rows(pass: &WindowPass, output: &ProgramOutput) -> usize {
-    argument_batches(pass, output).unwrap().iter().map(RecordBatch::num_rows).sum()
+/// Evaluates the arguments of a pass, and checks that they give the same chunks as encoded arguments.
+fn arguments_of(pass: &WindowPass, rows: Range<u64>, input: &ProgramInput) -> ShardArguments {
+    let (control, memory) = (Arc::default(), RunMemory::new(ByteBudget::new("memory", 1 << 30)));
+    let (output, batches) = pass.arguments.run_unencoded(rows.clone(), (input, &[]), &control, &memory).unwrap();
+    let encoded = pass.arguments.run(rows, input, &control, &memory).unwrap();
+    let arguments = ShardArguments { output, batches };
+    assert!(partition(pass, &encoded).unwrap() == arguments.partition(pass).unwrap());
+    arguments
+}
+
+fn argument_rows(arguments: &ShardArguments) -> usize {
+    arguments.readable_rows().unwrap().iter().map(RecordBatch::num_rows).sum()
 }
 
 /// Returns the last column of each output row.
@@ -318,11 +328,9 @@ fn every_tier_omits_the_same_duplicates_from_the_arguments_of_unique() {
         let spec = JobSpec { unique, on_error: OnError::Fail, ..sweep("i", 9_000, None) };
         let [typed, tree] = [TierChoice::Auto, TierChoice::Evalexpr].map(|tier| {
             let program = JobProgram::compile(&spec, &FormulaLimits::default(), tier).unwrap();
-            let (pass, memory) = (&program.window_passes()[0], RunMemory::new(ByteBudget::new("memory", 1 << 30)));
-            let output =
-                pass.arguments.run_with(0..9_000, &ProgramInput::Generated, &[], &Arc::default(), &memory).unwrap();
-            assert_eq!(argument_rows(pass, &output), 3, "{key}");
-            output.bytes
+            let arguments = arguments_of(&program.window_passes()[0], 0..9_000, &ProgramInput::Generated);
+            assert_eq!(argument_rows(&arguments), 3, "{key}");
+            arguments.batches
         });
         assert_eq!(typed, tree, "{key}");
     }
@@ -336,9 +344,7 @@ fn shard_stops_omitting_duplicates_at_the_limits_on_keys() {
         let rows = (searched_blocks + 1) * BLOCK_ROWS;
         let spec = JobSpec { unique: Some(vec![key]), on_error: OnError::Fail, ..sweep("i", rows as i64, None) };
         let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
-        let (pass, memory) = (&program.window_passes()[0], RunMemory::new(ByteBudget::new("memory", 1 << 30)));
-        let output = pass.arguments.run_with(0..rows, &ProgramInput::Generated, &[], &Arc::default(), &memory).unwrap();
-        let kept = argument_rows(pass, &output);
+        let kept = argument_rows(&arguments_of(&program.window_passes()[0], 0..rows, &ProgramInput::Generated));
         assert_eq!(kept as u64, searched_blocks * BLOCK_ROWS / 2 + BLOCK_ROWS);
     }
 }

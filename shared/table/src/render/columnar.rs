@@ -67,6 +67,11 @@ impl ColumnarWriter {
         Ok(Some(Self { columns, encoder }))
     }
 
+    /// Returns the columns that are written.
+    pub fn columns(&self) -> &OutputColumns {
+        &self.columns
+    }
+
     /// Appends the rows of a block that holds every column of the output.
     ///
     /// # Errors

@@ -73,6 +73,16 @@ fn shard_is_split_when_its_output_is_too_long() {
 }
 
 #[test]
+fn unencoded_output_is_charged_and_split() {
+    let (program, memory) = (long_rows(5_000, "n", RowFormat::Arrow, Vec::new()), memory(1_000 * MEGABYTE));
+    let input = (&ProgramInput::Generated, &[][..]);
+    let (output, batches) = program.run_unencoded(0..5_000, input, &Arc::default(), &memory).unwrap();
+    assert_eq!(batches.iter().map(|batch| batch.num_rows() as u64).sum::<u64>(), output.rows);
+    assert_eq!((output.rows, output.rows_left), (4_096, 904));
+    assert_eq!(memory.budget().used() / MEGABYTE, 4_096 * 30_000 / MEGABYTE);
+}
+
+#[test]
 fn spec_for_workers_keeps_the_namespace_but_not_the_priority() {
     let namespace = "team-a".parse::<quipu_spec::access::Namespace>().unwrap();
     let queue = QueueOptions { namespace: namespace.clone(), priority: 7, ..QueueOptions::default() };
