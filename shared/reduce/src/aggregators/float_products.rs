@@ -110,25 +110,27 @@ fn add_product(cell: &mut [i64], index: usize, a: (i64, u64), b: (i64, u64)) {
 
 /// Adds each float to the cell of its group, if there is one. Returns the rows that were left out as outliers.
 pub(super) fn add_squares(cells: &mut [i64], groups: &[u32], window: ExponentWindow, floats: &[f64]) -> Vec<usize> {
-    add_rows::<SQUARES_WIDTH>(cells, groups, floats.iter().map(|y| [window.split(*y); 2]))
+    add_rows::<SQUARES_WIDTH, true>(cells, groups, floats.iter().map(|y| [window.split(*y); 2]))
 }
 
-/// Like [`add_squares`], for two columns, of which one may hold ints.
-pub(super) fn add_products(
+/// Like [`add_squares`], for two columns, of which one may hold ints. Their squares are added only if `SQUARES` is set.
+pub(super) fn add_products<const SQUARES: bool>(
     cells: &mut [i64],
     groups: &[u32],
     [first, second]: [ExponentWindow; 2],
     columns: [&Column; 2],
 ) -> Vec<usize> {
     match columns {
-        [Column::Float(ys), Column::Float(xs)] => {
-            add_rows::<PRODUCTS_WIDTH>(cells, groups, zip(ys, xs).map(|(y, x)| [first.split(*y), second.split(*x)]))
-        }
+        [Column::Float(ys), Column::Float(xs)] => add_rows::<PRODUCTS_WIDTH, SQUARES>(
+            cells,
+            groups,
+            zip(ys, xs).map(|(y, x)| [first.split(*y), second.split(*x)]),
+        ),
         [Column::Float(ys), Column::Int(xs)] => {
-            add_rows::<PRODUCTS_WIDTH>(cells, groups, zip(ys, xs).map(|(y, x)| [first.split(*y), (*x, 0)]))
+            add_rows::<PRODUCTS_WIDTH, SQUARES>(cells, groups, zip(ys, xs).map(|(y, x)| [first.split(*y), (*x, 0)]))
         }
         [Column::Int(ys), Column::Float(xs)] => {
-            add_rows::<PRODUCTS_WIDTH>(cells, groups, zip(ys, xs).map(|(y, x)| [(*y, 0), second.split(*x)]))
+            add_rows::<PRODUCTS_WIDTH, SQUARES>(cells, groups, zip(ys, xs).map(|(y, x)| [(*y, 0), second.split(*x)]))
         }
         _ => unreachable!("other columns have another layout"),
     }
@@ -136,13 +138,13 @@ pub(super) fn add_products(
 
 /// `terms` has the mantissa and the shift of `y` and of `x` in each row.
 #[inline(never)]
-fn add_rows<const WIDTH: usize>(
+fn add_rows<const WIDTH: usize, const SQUARES: bool>(
     cells: &mut [i64],
     groups: &[u32],
     terms: impl Iterator<Item = [(i64, u64); 2]>,
 ) -> Vec<usize> {
     let (cells, mut excluded, mut refused) = (cells.as_chunks_mut::<WIDTH>().0, [0; WIDTH], Vec::new());
-    for (row, (group, [y, x])) in zip(groups, terms).enumerate() {
+    for ((group, [y, x]), row) in zip(groups, terms).zip(0_usize..) {
         if let Some(later) = groups.get(row + ROWS_AHEAD / 2) {
             prefetch_whole(cells.get(*later as usize).unwrap_or(&excluded));
         }
@@ -153,10 +155,14 @@ fn add_rows<const WIDTH: usize>(
         let cell = cells.get_mut(*group as usize).unwrap_or(&mut excluded);
         cell[0] = cell[0].wrapping_add(1);
         add_term(cell, 0, y);
-        add_product(cell, 1, y, y);
+        if SQUARES {
+            add_product(cell, 1, y, y);
+        }
         if WIDTH == PRODUCTS_WIDTH {
             add_term(cell, 3, x);
-            add_product(cell, 4, x, x);
+            if SQUARES {
+                add_product(cell, 4, x, x);
+            }
             add_product(cell, 6, x, y);
         }
     }

@@ -82,7 +82,7 @@ impl Leaders {
         let (thresholds, last) = (&self.thresholds[..], count - 1);
         let thresholds = Vec::from_iter(groups.iter().map(|group| thresholds[last.min(*group as usize)]));
         let (mut candidates, mut len) = (vec![0_u32; groups.len()], 0);
-        for (row, ((group, key), threshold)) in groups.iter().zip(&keys).zip(thresholds).enumerate() {
+        for (((group, key), threshold), row) in groups.iter().zip(&keys).zip(thresholds).zip(0_usize..) {
             candidates[len] = row as u32;
             len += usize::from((*group as usize <= last) & (*key >= threshold));
         }

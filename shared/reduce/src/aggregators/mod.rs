@@ -103,6 +103,10 @@ impl From<Option<f64>> for AggregateResult {
 trait Aggregator: Clone + Debug + Send + Sync + 'static {
     type State: Clone + Debug + Default + Send + Sync;
 
+    /// Returns [`Self::NEEDS`], or the part of it that this instance needs.
+    fn needs(&self) -> Option<Needs> {
+        Self::NEEDS
+    }
     /// Adds the value in `row` to `state`. It is called only for rows that have a value.
     fn add(&self, state: &mut Self::State, rows: &AggregateRows<'_>, row: usize);
     /// A fast path for [`Self::add`], taken only if the addition is cheap and does not change [`Self::heap_bytes`].

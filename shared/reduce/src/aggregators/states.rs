@@ -103,7 +103,7 @@ impl<L: Aggregator> AggregatorStates<L> {
         let ahead = self.groups_ahead(groups);
         let (aggregator, states, mut refused) = (&self.aggregator, &mut self.states[..], Vec::new());
         let mut excluded = L::State::default();
-        for (row, (group, value)) in groups.iter().zip(values).enumerate() {
+        for ((group, value), row) in groups.iter().zip(values).zip(0_usize..) {
             if let Some(group) = ahead.get(row) {
                 prefetch_at(states, *group as usize);
             }
@@ -148,7 +148,7 @@ impl<L: Aggregator> AggregatorStates<L> {
         }
         self.make_states();
         let ahead = self.groups_ahead(groups);
-        for (row, (group, word)) in groups.iter().zip(words).enumerate() {
+        for ((group, word), row) in groups.iter().zip(words).zip(0_usize..) {
             if let Some(group) = ahead.get(row) {
                 prefetch_at(&self.states, *group as usize);
                 L::prefetch_heap(&self.states[groups[row + ROWS_AHEAD / 2] as usize]);
@@ -187,7 +187,10 @@ impl<L: Aggregator> AggregatorStates<L> {
     /// Adds a block to the running totals. Returns `None`, and adds nothing, if the aggregator uses no totals or the
     /// block's values have an unsupported type or are too large.
     fn push_totals(&mut self, rows: &AggregateRows<'_>, groups: &[u32]) -> Option<()> {
-        let (needs, first, second) = (L::NEEDS?, &rows.values.column, &rows.second.column);
+        let needs = self.aggregator.needs()?;
+        let first = &*as_numbers(&rows.values.column, needs);
+        let second = (!std::ptr::eq(rows.values, rows.second)).then(|| as_numbers(&rows.second.column, needs));
+        let second = second.as_deref().unwrap_or(first);
         let included;
         let terms = match (self.totals.terms(needs, [first, second], groups.len()), first) {
             // An excluded row has an arbitrary value, such as NaN.
@@ -424,6 +427,16 @@ pub(super) fn groups_of_values<'g>(
 fn without_invalid(groups: &[u32], states: &[RowState]) -> Vec<u32> {
     let group = |(group, state): (&u32, &RowState)| group | u32::from(*state != RowState::Valid).wrapping_mul(NO_GROUP);
     groups.iter().zip(states).map(group).collect()
+}
+
+/// Converts booleans to 0 and 1, if the totals need the values.
+fn as_numbers(column: &Column, needs: Needs) -> Cow<'_, Column> {
+    match column {
+        Column::Boolean(all) if needs != Needs::Count => {
+            Cow::Owned(Column::Int(all.iter().map(|x| (*x).into()).collect()))
+        }
+        _ => Cow::Borrowed(column),
+    }
 }
 
 /// Returns `values` with 0 for each row without a group.

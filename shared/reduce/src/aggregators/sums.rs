@@ -337,7 +337,11 @@ impl PairSums {
 
 impl Aggregator for PairAggregator {
     type State = PairSums;
-    const NEEDS: Option<Needs> = Some(Needs::Products);
+    const NEEDS: Option<Needs> = Some(Needs::Products { squares: true });
+
+    fn needs(&self) -> Option<Needs> {
+        Some(Needs::Products { squares: self.squares })
+    }
 
     fn add_totals(&self, state: &mut PairSums, layout: TotalsLayout, totals: &[i64]) {
         state.count += totals[0].cast_unsigned();

@@ -87,6 +87,16 @@ fn totals_of_mixed_types_match_row_by_row() {
 }
 
 #[test]
+fn totals_of_booleans_match_row_by_row() {
+    use Reduction::{All, Any, Corr, Count, Mean, Stddev, Sum, WeightedMean};
+    let flags = Column::Boolean(ints(7).map(|int| int > 1).collect());
+    assert_blocks_match_rows(&[Sum, Mean, Any, All, Count, Stddev], &[&flags]);
+    for pair in [[&flags, &floats()], [&floats(), &flags], [&flags, &flags]] {
+        assert_blocks_match_rows(&[Corr, WeightedMean], &pair);
+    }
+}
+
+#[test]
 fn distinct_of_repeats_matches_row_by_row() {
     for modulus in [11, 301, 100_003] {
         assert_blocks_match_rows(&[Reduction::Distinct], &[&Column::Date(ints(modulus).collect())]);

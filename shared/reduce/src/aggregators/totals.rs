@@ -43,8 +43,10 @@ pub(super) enum Needs {
     DecimalSum,
     /// The sum of a column, and the sum of its squares.
     Squares,
-    /// The sum of each of two columns, the sum of their products, and the sums of their squares.
-    Products,
+    /// The sum of each of two columns, the sum of their products, and possibly the sums of their squares.
+    Products {
+        squares: bool,
+    },
 }
 
 /// Describes what the running totals of one group contain. In every layout, the first total is the group's row count.
@@ -95,6 +97,7 @@ impl TotalsLayout {
 /// A block, prepared for adding to the totals.
 #[derive(Clone, Copy)]
 pub(super) struct BlockTerms<'a> {
+    needs: Needs,
     layout: TotalsLayout,
     /// An upper bound on how much the block changes any total.
     bound: i64,
@@ -148,7 +151,8 @@ impl Totals {
                 floats = all;
                 (TotalsLayout::Floats { exponent: self.exponent_for(all)? }, 1 << FLOAT_TERM_BITS)
             }
-            (Needs::Squares | Needs::Products, Column::Float(all), _) | (Needs::Products, _, Column::Float(all)) => {
+            (Needs::Squares | Needs::Products { .. }, Column::Float(all), _)
+            | (Needs::Products { .. }, _, Column::Float(all)) => {
                 floats = all;
                 // The windows are kept, because changing the layout has to visit every group.
                 let current = match self.layout {
@@ -162,7 +166,7 @@ impl Totals {
                     _ => (TotalsLayout::FloatProducts([window(0)?, window(1)?]), TERM_MAX),
                 }
             }
-            (Needs::Squares | Needs::Products, Column::Int(y), Column::Int(x)) => {
+            (Needs::Squares | Needs::Products { .. }, Column::Int(y), Column::Int(x)) => {
                 ints = [y, x];
                 (
                     TotalsLayout::Products,
@@ -171,7 +175,7 @@ impl Totals {
             }
             _ => return None,
         };
-        Some(BlockTerms { layout, bound: term_max.checked_mul(rows as i64)?, ints, floats, columns, decimals })
+        Some(BlockTerms { needs, layout, bound: term_max.checked_mul(rows as i64)?, ints, floats, columns, decimals })
     }
 
     /// Returns the binary exponent of the fixed-point unit in which `floats` are summed. The current exponent is kept
@@ -214,7 +218,7 @@ impl Totals {
     /// Adds each row to the totals of its group, and ignores rows whose group index is `count` or more. Returns the
     /// rows that were not added because their floats do not fit the fixed-point format.
     pub(super) fn add(&mut self, terms: BlockTerms<'_>, groups: &[u32], count: usize) -> Vec<usize> {
-        let BlockTerms { layout, bound, ints: [y, x], floats, columns, decimals } = terms;
+        let BlockTerms { needs, layout, bound, ints: [y, x], floats, columns, decimals } = terms;
         // Blocks before the first group have added nothing, so `accepts` does not limit the sum of their bounds.
         (self.layout, self.bound) = (layout, if self.cells.is_empty() { bound } else { self.bound + bound });
         self.cells.resize(count * layout.width(), 0);
@@ -236,13 +240,20 @@ impl Totals {
                 scatter(&mut self.cells, groups, y.iter().zip(x).map(terms));
             }
             TotalsLayout::FloatSquares(window) => return add_squares(&mut self.cells, groups, window, floats),
-            TotalsLayout::FloatProducts(windows) => return add_products(&mut self.cells, groups, windows, columns),
+            TotalsLayout::FloatProducts(windows) => {
+                let add = if needs == (Needs::Products { squares: true }) {
+                    add_products::<true>
+                } else {
+                    add_products::<false>
+                };
+                return add(&mut self.cells, groups, windows, columns);
+            }
             TotalsLayout::Floats { exponent } => {
                 let (split, mut parts, mut refused) = (FloatSplit::new(exponent), [[0; 2]; SPLIT_ROWS], Vec::new());
                 for (chunk, (floats, groups)) in floats.chunks(SPLIT_ROWS).zip(groups.chunks(SPLIT_ROWS)).enumerate() {
                     let mut groups = Cow::Borrowed(groups);
                     if !split_all(&split, floats, &mut parts) {
-                        for (row, (group, x)) in groups.to_mut().iter_mut().zip(floats).enumerate() {
+                        for ((group, x), row) in groups.to_mut().iter_mut().zip(floats).zip(0_usize..) {
                             if !split.parts(*x).1 && (*group as usize) < count {
                                 refused.push(chunk * SPLIT_ROWS + row);
                                 *group = NO_GROUP;
@@ -283,7 +294,7 @@ fn scatter<const N: usize>(all: &mut Vec<i64>, groups: &[u32], terms: impl Itera
     let add = |cell: &mut [i64; N], terms: [i64; N]| *cell = std::array::from_fn(|at| cell[at].wrapping_add(terms[at]));
     if cells.len() < FEW_GROUPS {
         let mut copies = [[[0; N]; COPIES]; FEW_GROUPS];
-        for (row, (group, terms)) in groups.iter().zip(terms).enumerate() {
+        for ((group, terms), row) in groups.iter().zip(terms).zip(0_usize..) {
             add(&mut copies[(*group as usize).min(FEW_GROUPS - 1)][row % COPIES], terms);
         }
         return cells.iter_mut().zip(copies).for_each(|(cell, own)| own.into_iter().for_each(|copy| add(cell, copy)));
@@ -293,7 +304,7 @@ fn scatter<const N: usize>(all: &mut Vec<i64>, groups: &[u32], terms: impl Itera
     all.extend([0; N]);
     let cells = &mut all.as_chunks_mut::<N>().0[..=count];
     if is_beyond_cache(cells) {
-        for (row, (group, terms)) in groups.iter().zip(terms).enumerate() {
+        for ((group, terms), row) in groups.iter().zip(terms).zip(0_usize..) {
             if let Some(later) = groups.get(row.wrapping_add(2 * ROWS_AHEAD)) {
                 prefetch_at(cells, (*later as usize).min(count));
             }
