@@ -3,6 +3,7 @@
 import statistics
 from collections import Counter, defaultdict
 from collections.abc import Callable
+from decimal import Decimal
 from random import Random
 
 import pyarrow as pa
@@ -62,4 +63,31 @@ def sparse_keys(trial: Trial, seed: str) -> None:
     require(found == {key: n for key, n in counts.items() if n > 1}, "the groups differ from Python's")
 
 
-CHECKS = {many_groups: 2 * len(KEY_KINDS), sparse_keys: 2}
+def conditional_sums(trial: Trial, seed: str) -> None:
+    """Sums of booleans, and of formulas that are ints in some rows, give Python's, with and without groups."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    # Quarters have exact sums. The first blocks take one branch only, and have no nulls.
+    xs = [rng.choice([None, 0.0, rng.randrange(-99, 99) / 4]) if row > 20_000 else 0.25 for row in range(SPARSE_ROWS)]
+    keys = [rng.randrange(40) if number % 2 else 0 for _ in xs]
+    prices = [Decimal(rng.randrange(10_000)).scaleb(-2) for _ in xs]
+    table = pa.table({"k": keys, "x": xs, "p": pa.array(prices, pa.decimal128(9, 2))})
+    models: dict[str, Callable[[float | None, Decimal], float | Decimal]] = {
+        "coalesce(x,0)": lambda x, _: x or 0,
+        "coalesce(x,3)": lambda x, _: 3 if x is None else x,
+        "if(p>50,x,0)": lambda x, p: x or 0 if p > 50 else 0,
+        "if(x>0,p,1)": lambda x, p: 0 if x is None else p if x > 0 else 1,
+        "x>0": lambda x, _: x is not None and x > 0,
+    }
+    results = ",".join(f"s{index}=sum({formula})" for index, formula in enumerate(models))
+    rows = rows_of(trial, files_of(rng, table, 2, "parquet"), f"--reduce={results}" + " --by=k" * (number % 2))
+    require(len(rows) == len(set(keys)), "the groups differ from Python's")
+    for row in rows:
+        sums = row.get("result", row)
+        assert isinstance(sums, dict)
+        own = [(x, p) for k, x, p in zip(keys, xs, prices, strict=True) if k == row.get("k", 0)]
+        for index, (formula, model) in enumerate(models.items()):
+            expected = sum(model(x, p) for x, p in own)
+            require(float(sums[f"s{index}"]) == float(expected), f"sum({formula}) differs from Python's")
+
+
+CHECKS = {many_groups: 2 * len(KEY_KINDS), sparse_keys: 2, conditional_sums: 2}

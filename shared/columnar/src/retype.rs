@@ -30,7 +30,7 @@ fn copied_texts<O: OffsetSizeTrait>(array: &ArrayRef) -> Result<ArrayRef, ArrowE
     let mut bytes = vec![0; total + INLINE];
     let mut offsets = vec![O::usize_as(0); texts.len() + 1];
     let mut end = 0;
-    for (row, (view, offset)) in texts.views().iter().zip(&mut offsets[1..]).enumerate() {
+    for ((view, offset), row) in texts.views().iter().zip(&mut offsets[1..]).zip(0_usize..) {
         let len = if texts.is_null(row) { 0 } else { *view as u32 as usize };
         if len <= INLINE {
             // A copy of a fixed size needs no call. The next string overwrites the excess.

@@ -116,7 +116,7 @@ fn checked(
     };
     match checks {
         RowChecks::Mark(marks) => {
-            for (i, (out, mark)) in out.iter_mut().zip(marks).enumerate() {
+            for ((out, mark), i) in out.iter_mut().zip(marks).zip(0_usize..) {
                 *mark |= one(out, a.at(i), b.at(i));
             }
         }
@@ -305,6 +305,11 @@ fn date_pair_loop(
         }
         (Precision::Day, DatePair::Difference(unit)) => {
             loops!(unit, DateUnit: Day Month Year, |U| apply_checked!(Precision::Day, DatePair::Difference(U)));
+        }
+        (Precision::Microsecond, DatePair::Difference(unit)) => {
+            loops!(unit, DateUnit: Second Minute Hour Day, |U| {
+                apply_checked!(Precision::Microsecond, DatePair::Difference(U))
+            });
         }
         _ => {}
     }
@@ -527,27 +532,23 @@ fn int_loop(operation: BinaryOperation, a: Lanes<'_>, b: Lanes<'_>, out: &mut [u
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn select(condition: Lanes<'_>, yes: Lanes<'_>, no: Lanes<'_>, out: &mut [u64]) {
     #[inline(always)]
-    fn choose(condition: &[u64], out: &mut [u64], yes: impl Fn(usize) -> u64, no: impl Fn(usize) -> u64) {
-        for (i, (out, condition)) in out.iter_mut().zip(condition).enumerate() {
-            let (yes, no) = (yes(i), no(i));
-            *out = if *condition != 0 { yes } else { no };
+    fn choose(out: &mut [u64], rows: impl Iterator<Item = (u64, u64, u64)>) {
+        for (out, (condition, yes, no)) in out.iter_mut().zip(rows) {
+            *out = std::hint::select_unpredictable(condition != 0, yes, no);
         }
     }
     let n = out.len();
     match (condition, yes, no) {
         (Lanes::Each(c), Lanes::Each(yes), Lanes::Each(no)) => {
-            let (yes, no) = (&yes[..n], &no[..n]);
-            choose(&c[..n], out, |i| yes[i], |i| no[i]);
+            choose(out, c[..n].iter().zip(&yes[..n]).zip(&no[..n]).map(|((c, yes), no)| (*c, *yes, *no)));
         }
         (Lanes::Each(c), Lanes::Each(yes), Lanes::All(no)) => {
-            let yes = &yes[..n];
-            choose(&c[..n], out, |i| yes[i], |_| no);
+            choose(out, c[..n].iter().zip(&yes[..n]).map(|(c, yes)| (*c, *yes, no)));
         }
         (Lanes::Each(c), Lanes::All(yes), Lanes::Each(no)) => {
-            let no = &no[..n];
-            choose(&c[..n], out, |_| yes, |i| no[i]);
+            choose(out, c[..n].iter().zip(&no[..n]).map(|(c, no)| (*c, yes, *no)));
         }
-        (Lanes::Each(c), Lanes::All(yes), Lanes::All(no)) => choose(&c[..n], out, |_| yes, |_| no),
+        (Lanes::Each(c), Lanes::All(yes), Lanes::All(no)) => choose(out, c[..n].iter().map(|c| (*c, yes, no))),
         (Lanes::All(c), yes, no) => each(if c != 0 { yes } else { no }, out, |value| value),
     }
 }

@@ -52,7 +52,7 @@ use inputs::{Widened, fits};
 use interpreter::Registers;
 use lanes::RowChecks;
 use quipu_formula::{Evaluator, ValueCharge};
-use quipu_ir::{Input, RegisterType, TypedFormula};
+use quipu_ir::{Input, ReadColumn, RegisterType, TypedFormula};
 use quipu_kernel::budget::OverBudget;
 use quipu_kernel::columns::bounds;
 use quipu_kernel::control::RunControl;
@@ -103,11 +103,20 @@ pub struct Engine {
     ranges: Vec<(i64, i64)>,
     explained: usize,
     explains_all: bool,
-    /// See [`Self::only_for_sums`].
-    is_only_summed: bool,
+    mixed: MixedResults,
     trial: Trial,
     /// Rows evaluated by each tier, in the order of [`EvalTier::ALL`].
     tier_rows: [u64; EvalTier::ALL.len()],
+}
+
+/// What the caller does with results that are ints in some rows, and floats or decimals in others.
+#[derive(Clone, Copy)]
+enum MixedResults {
+    Kept,
+    /// See [`Engine::only_for_sums`].
+    Summed,
+    /// See [`Engine::convert_mixed_results`].
+    Converted,
 }
 
 /// Timings that decide whether an engine uses per-operation checks or range analysis. It records the shortest time per
@@ -158,7 +167,7 @@ impl Engine {
             ranges: Vec::new(),
             explained: 0,
             explains_all: false,
-            is_only_summed: false,
+            mixed: MixedResults::Kept,
             trial: Trial::default(),
             tier_rows: [0; EvalTier::ALL.len()],
         }
@@ -177,7 +186,15 @@ impl Engine {
     /// Declares that the caller only sums and counts the results. A formula such as `max(x, 0)` may then return its int
     /// 0 as a float or decimal, like its other rows, which is much faster than building a mixed column.
     pub fn only_for_sums(&mut self) {
-        self.is_only_summed = self.plan.vectorised().is_some_and(|typed| !typed.makes_nulls());
+        if self.plan.vectorised().is_some_and(|typed| !typed.makes_nulls()) {
+            self.mixed = MixedResults::Summed;
+        }
+    }
+
+    /// Declares that the caller converts the ints of a formula such as `max(x, 0)` to the type of its other rows. The
+    /// engine may then do so itself, which is much faster than building a mixed column.
+    pub fn convert_mixed_results(&mut self) {
+        self.mixed = MixedResults::Converted;
     }
 
     /// Fails if the values of the last block exceeded the memory budget. Those values are then incomplete.
@@ -309,11 +326,17 @@ impl Engine {
                 let (others, rest) = wide.split_at_mut(rows);
                 let (ints, are_ints) = rest.split_at_mut(rows);
                 let failed = compute(ResultSlots::Bits(&mut [others, ints, are_ints]));
-                // `write_for_sum` needs the final row states, which a failed row or a null input could still change.
-                let is_summed = self.is_only_summed && !failed && block.nulls.iter().all(Option::is_none);
-                let scale = typed.result_scale(0);
-                if !(is_summed && mixed::write_for_sum([others, ints, are_ints], scale, &values.states, column)) {
-                    mixed::write(others, scale, ints, are_ints, column);
+                // `mark_nulls` may still change the state of a row with a null input.
+                let has_null = |row: usize| {
+                    let nulls = |read: &ReadColumn| block.nulls.get(read.column)?.as_ref();
+                    self.plan.nulls().is_some() && typed.reads().iter().filter_map(nulls).any(|nulls| nulls[row])
+                };
+                let is_valid = |row: usize| values.states[row] == RowState::Valid && !has_null(row);
+                let (results, scale) = ([&*others, ints, are_ints], typed.result_scale(0));
+                match if failed { MixedResults::Kept } else { self.mixed } {
+                    MixedResults::Summed if mixed::write_for_sum(results, scale, &is_valid, column) => {}
+                    MixedResults::Converted => mixed::write_converted(results, scale, column),
+                    _ => mixed::write(others, scale, ints, are_ints, column),
                 }
                 failed
             }
@@ -355,9 +378,8 @@ impl Engine {
             self.wide.iter_mut().zip(&self.marks).for_each(|(null, mark)| *null &= u64::from(*mark == 0));
         }
         for (state, null) in values.states.iter_mut().zip(&self.wide) {
-            if *null != 0 && *state == RowState::Valid {
-                *state = RowState::Null;
-            }
+            *state =
+                std::hint::select_unpredictable((*null != 0) & (*state == RowState::Valid), RowState::Null, *state);
         }
     }
 

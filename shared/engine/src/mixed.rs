@@ -4,9 +4,10 @@ use crate::results::words;
 use multiversion::multiversion;
 use quipu_ir::{RegisterType, TypedFormula};
 use quipu_kernel::columns::offsets_of;
-use quipu_spec::block::{Column, RowState, Values};
+use quipu_spec::block::{Column, Decimals, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
+use std::hint::select_unpredictable;
 
 /// Returns whether the result is an int in some rows and a decimal in others. Only the plan that computes decimals as
 /// scaled ints supports this.
@@ -44,11 +45,11 @@ pub(super) fn write(others: &[u64], scale: Option<u8>, ints: &[u64], are_ints: &
 pub(super) fn write_for_sum(
     [others, ints, are_ints]: [&[u64]; 3],
     scale: Option<u8>,
-    states: &[RowState],
+    is_valid: &dyn Fn(usize) -> bool,
     column: &mut Column,
 ) -> bool {
     let int_bits = ints.iter().zip(are_ints).fold(0, |all, (int, is_int)| all | int & is_int.wrapping_neg());
-    if int_bits != 0 || !are_ints.iter().zip(states).any(|(is_int, state)| *is_int == 0 && *state == RowState::Valid) {
+    if int_bits != 0 || !are_ints.iter().enumerate().any(|(row, is_int)| *is_int == 0 && is_valid(row)) {
         return false;
     }
     let out = words(column, RegisterType::Float, scale, others.len());
@@ -56,6 +57,26 @@ pub(super) fn write_for_sum(
         *out = other & is_int.wrapping_sub(1);
     }
     true
+}
+
+/// Like [`write`], but converts the ints to floats, or to decimals without places.
+#[multiversion(targets("x86_64+avx2"))]
+pub(super) fn write_converted([others, ints, are_ints]: [&[u64]; 3], scale: Option<u8>, column: &mut Column) {
+    let rows = others.iter().zip(ints).zip(are_ints).map(|((other, int), is_int)| (*other, *int, *is_int != 0));
+    let Some(scale) = scale else {
+        for (out, (other, int, is_int)) in words(column, RegisterType::Float, None, others.len()).iter_mut().zip(rows) {
+            *out = select_unpredictable(is_int, (int.cast_signed() as f64).to_bits(), other);
+        }
+        return;
+    };
+    if !rows.clone().any(|(.., is_int)| is_int) {
+        return words(column, RegisterType::Float, Some(scale), others.len()).copy_from_slice(others);
+    }
+    let decimal = |(other, int, is_int): (u64, u64, bool)| {
+        let units = select_unpredictable(is_int, int, other).cast_signed();
+        Decimal::from_i64_units(units, select_unpredictable(is_int, 0, scale))
+    };
+    *column = Column::Decimal(Decimals::Any(rows.map(decimal).collect()));
 }
 
 /// Overwrites `slot` without dropping its old value, which saves a function call. That value must own no heap memory.

@@ -318,7 +318,7 @@ impl GroupReducers {
         out.reserve_exact(end - out.len() + size_of::<u64>());
         out.resize(end, 0);
         let mut start = 0;
-        for (group, (offset, len)) in offsets.iter().zip(&lens).enumerate() {
+        for ((offset, len), group) in offsets.iter().zip(&lens).zip(0_usize..) {
             if let Some(later) = offsets.get(group + ROWS_AHEAD) {
                 prefetch_ends(&out[*later..][..entry_bytes(group + ROWS_AHEAD)]);
             }

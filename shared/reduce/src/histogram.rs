@@ -93,7 +93,7 @@ impl Histogram {
         for (p, chunk) in values.chunks(CHUNK).enumerate() {
             // The cast of `last` is lossless, because a histogram has at most `BINS_MAX` bins, far below 2^32.
             kernels::bins_near(chunk, &mut near, (lo, hi), self.bins_per_unit, last as u32);
-            for (i, (x, near)) in chunk.iter().zip(near).enumerate() {
+            for ((x, near), i) in chunk.iter().zip(near).zip(0_usize..) {
                 let counts = M::DENSE || mask.valid(p * CHUNK + i);
                 let mut bin = near as usize;
                 if bin > last {

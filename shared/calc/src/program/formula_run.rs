@@ -55,6 +55,8 @@ pub(super) struct FormulaRun<'a> {
     misses: Vec<u32>,
     /// The formulas whose values are only summed and counted.
     summed: Vec<usize>,
+    /// The formulas whose ints are converted to the type of their other values.
+    converted: Vec<usize>,
     /// A temporary block that holds the input columns of the plan that is currently being evaluated.
     view: Block,
     /// The result of the condition for each row of the current block.
@@ -85,6 +87,7 @@ impl<'a> FormulaRun<'a> {
             condition: None,
             misses: vec![0; set.stages.len()],
             summed: Vec::new(),
+            converted: Vec::new(),
             view: Block::default(),
             tested: Values::default(),
             selected: None,
@@ -115,6 +118,11 @@ impl<'a> FormulaRun<'a> {
     /// Declares that the reductions only sum and count the values of `formulas`, and that a failed row ends the job.
     pub(super) fn only_for_sums(&mut self, formulas: &[usize]) {
         self.summed = formulas.iter().copied().filter(|formula| !self.set.is_read(*formula)).collect();
+    }
+
+    /// Declares that the reductions convert the values of each of `formulas` to floats, or to decimals.
+    pub(super) fn convert_mixed_results(&mut self, formulas: impl Iterator<Item = usize>) {
+        self.converted = formulas.filter(|formula| !self.set.is_read(*formula)).collect();
     }
 
     /// Returns the engine of `formula`, if that engine has no other result and nothing else in the set needs
@@ -292,6 +300,8 @@ impl<'a> FormulaRun<'a> {
         };
         if self.summed.contains(&index) {
             engine.only_for_sums();
+        } else if self.converted.contains(&index) {
+            engine.convert_mixed_results();
         }
         let mut own = std::mem::take(&mut values[index]);
         let selected = self.selected.as_deref();

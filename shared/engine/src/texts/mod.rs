@@ -127,7 +127,10 @@ impl CallRows<'_> {
     /// Writes the value of each row. A row for which `compute` returns `None` has failed.
     #[inline(always)]
     fn values<T>(&mut self, out: &mut [T], mut compute: impl FnMut(usize) -> Option<T>) {
-        for (row, (out, _)) in out.iter_mut().zip(self.skipped).enumerate().filter(|(_, (_, skipped))| **skipped == 0) {
+        for ((out, skipped), row) in out.iter_mut().zip(self.skipped).zip(0_usize..) {
+            if *skipped != 0 {
+                continue;
+            }
             match compute(row) {
                 Some(value) => *out = value,
                 None => self.failed.push(row),

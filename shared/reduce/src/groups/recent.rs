@@ -46,7 +46,7 @@ impl RecentTexts {
         // Every key ends with padding, so zeros match none.
         self.0.resize(SLOTS, ([0; 16], NO_GROUP));
         let (slots, mut groups, mut missed) = (&mut self.0[..SLOTS], vec![NO_GROUP; spans.len()], Vec::new());
-        for (row, (group, span)) in groups.iter_mut().zip(spans).enumerate() {
+        for ((group, span), row) in groups.iter_mut().zip(spans).zip(0_usize..) {
             match padded(buffer, *span) {
                 Some((slot, key)) if u128::from_le_bytes(slots[slot].0) == key => *group = slots[slot].1,
                 _ => missed.push(row),

@@ -216,7 +216,7 @@ impl KeyTable {
                 self.keys.prefetch(readable(*group));
             }
             count = 0;
-            for (index, (group, (key, len))) in groups.iter().zip(keys).enumerate() {
+            for ((group, (key, len)), index) in groups.iter().zip(keys).zip(0_usize..) {
                 let differs = self.keys.short(readable(*group)) != *key;
                 missed[count] = index as u16;
                 count += usize::from(differs | (*group == NO_GROUP) | (*len > PREFIX_BYTES));

@@ -20,7 +20,7 @@ use quipu_kernel::calendar::{date_text, timestamp_text};
 use quipu_kernel::decimal::with_places;
 use quipu_spec::block::{Block, Column, Decimals, RowState, Texts, Values};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
-use quipu_spec::job::{ColumnType, TableSchema};
+use quipu_spec::job::{ColumnType, Scalar, TableSchema};
 use std::sync::Arc;
 
 /// The metadata key that marks a field as used only for sorting, and not written to the output.
@@ -301,6 +301,19 @@ fn exact_float(value: i64) -> Result<f64, ArrowError> {
     )))
 }
 
+/// Converts ints and floats to floats. Returns `None` if a value has another type, or is an int that may be rounded.
+fn mixed_floats(values: &[Scalar]) -> Option<Column> {
+    let mut floats = vec![0.0; values.len()];
+    for (float, value) in floats.iter_mut().zip(values) {
+        *float = match *value {
+            Scalar::Float(float) => float,
+            Scalar::Int(int) if int.unsigned_abs() < 1 << f64::MANTISSA_DIGITS => int as f64,
+            _ => return None,
+        };
+    }
+    Some(Column::Float(floats))
+}
+
 impl ResultColumn {
     /// Returns the values of a block as an array of this type.
     ///
@@ -311,7 +324,9 @@ impl ResultColumn {
         let states = &values.states;
         let has_nulls = has_state(states, |state| !valid(state));
         let nulls = has_nulls.then(|| BooleanBuffer::collect_bool(states.len(), |row| valid(&states[row])).into());
-        let column = &values.column;
+        let floats =
+            if let (Self::Float, Column::Mixed(all)) = (self, &values.column) { mixed_floats(all) } else { None };
+        let column = floats.as_ref().unwrap_or(&values.column);
         if column.len() == values.states.len()
             && matches!(
                 (self, column),

@@ -235,7 +235,7 @@ fn write_json_value(out: &mut RowText, array: &dyn Array, row: usize) {
         DataType::Utf8View => write_json_long(out, array.as_string_view().value(row)),
         DataType::Struct(fields) => {
             let values = array.as_struct().columns();
-            for (index, (field, value)) in fields.iter().zip(values).enumerate() {
+            for ((field, value), index) in fields.iter().zip(values).zip(0_usize..) {
                 if !out.fits(0) {
                     return;
                 }

@@ -46,7 +46,7 @@ impl RowRenderer {
             let cells = self.layout.cells().iter().copied().map(cell);
             match self.format {
                 RowFormat::Csv => {
-                    for (index, (own, units)) in self.layout.cells().iter().zip(&units).enumerate() {
+                    for ((own, units), index) in self.layout.cells().iter().zip(&units).zip(0_usize..) {
                         if index > 0 {
                             out.push(b',');
                         }
