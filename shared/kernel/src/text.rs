@@ -56,12 +56,12 @@ enum LikeMatcher {
     /// A pattern without wildcards.
     Equal(String),
     /// A pattern of literals that are separated by `%`.
-    Literals {
-        prefix: String,
-        inner: Vec<Finder<'static>>,
-        suffix: String,
+    Literals { prefix: String, inner: Vec<Finder<'static>>, suffix: String },
+    General {
+        tokens: Vec<LikeToken>,
+        /// A searcher for the longest literal.
+        longest: Box<Finder<'static>>,
     },
-    General(Vec<LikeToken>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -86,10 +86,12 @@ impl LikePattern {
     pub fn new(pattern: &str) -> Self {
         let tokens = like_tokens(pattern);
         let parts = || tokens.split(|token| *token == LikeToken::Any);
-        if tokens.contains(&LikeToken::One) || parts().count() > LITERALS_MAX {
-            return Self(LikeMatcher::General(tokens));
-        }
         let character = |token: &LikeToken| if let LikeToken::Exactly(own) = token { Some(*own) } else { None };
+        if tokens.contains(&LikeToken::One) || parts().count() > LITERALS_MAX {
+            let longest = tokens.split(|token| character(token).is_none()).max_by_key(|literal| literal.len());
+            let longest = String::from_iter(longest.into_iter().flatten().filter_map(character));
+            return Self(LikeMatcher::General { tokens, longest: Box::new(Finder::new(&longest).into_owned()) });
+        }
         let mut literals = parts().map(|part| part.iter().filter_map(character).collect::<String>());
         let prefix = literals.next().unwrap_or_default();
         let Some(suffix) = literals.next_back() else { return Self(LikeMatcher::Equal(prefix)) };
@@ -115,14 +117,18 @@ impl LikePattern {
                 };
                 rest.is_some_and(found)
             }
-            LikeMatcher::General(tokens) => matches_tokens(text, tokens),
+            LikeMatcher::General { tokens, .. } => matches_tokens(text, tokens),
         }
     }
 
-    /// Returns a searcher for the longest literal between two `%`. A text without that literal cannot match.
+    /// Returns a searcher for a literal that every matching text contains, if searching is faster than matching.
     pub fn required(&self) -> Option<&Finder<'static>> {
-        let LikeMatcher::Literals { inner, .. } = &self.0 else { return None };
-        inner.iter().max_by_key(|finder| finder.needle().len()).filter(|finder| !finder.needle().is_empty())
+        let longest = match &self.0 {
+            LikeMatcher::Literals { inner, .. } => inner.iter().max_by_key(|finder| finder.needle().len()),
+            LikeMatcher::General { tokens, longest } if tokens.contains(&LikeToken::Any) => Some(&**longest),
+            _ => None,
+        };
+        longest.filter(|finder| !finder.needle().is_empty())
     }
 }
 
@@ -159,12 +165,23 @@ fn matches_tokens(text: &str, pattern: &[LikeToken]) -> bool {
             }
             (_, Some((after, tried))) => {
                 tried.next();
+                if let Some(LikeToken::Exactly(wanted)) = pattern.get(*after) {
+                    let Some(at) = tried.as_str().bytes().position(|byte| byte == first_byte(*wanted)) else {
+                        return false;
+                    };
+                    *tried = tried.as_str()[at..].chars();
+                }
                 (rest, token) = (tried.clone(), *after);
             }
             (_, None) => return false,
         }
     }
     pattern[token..].iter().all(|token| *token == LikeToken::Any)
+}
+
+/// Returns the first byte of a character in UTF-8, where it occurs only at the start of a character.
+fn first_byte(character: char) -> u8 {
+    character.encode_utf8(&mut [0; 4]).as_bytes()[0]
 }
 
 #[cfg(test)]
@@ -206,7 +223,10 @@ mod tests {
         for pattern in words(&['a', 'é', '%', '_', '\\'], 5) {
             let (compiled, tokens) = (LikePattern::new(&pattern), like_tokens(&pattern));
             for text in &texts {
-                assert_eq!(compiled.matches(text), is_like(&Vec::from_iter(text.chars()), &tokens), "{text} {pattern}");
+                let expected = is_like(&Vec::from_iter(text.chars()), &tokens);
+                assert_eq!(compiled.matches(text), expected, "{text} {pattern}");
+                let has_literal = compiled.required().is_none_or(|literal| literal.find(text.as_bytes()).is_some());
+                assert!(has_literal || !expected, "{text} {pattern}");
             }
         }
     }
