@@ -15,7 +15,7 @@ const RADIX_WORDS_MIN: usize = 1024;
 /// The bits that one pass of the radix sort orders.
 const DIGIT_BITS: u32 = 10;
 /// The number of bytes of each key that one round searches for differing bits.
-const WINDOW_BYTES: usize = 32;
+const WINDOW_BYTES: usize = 2 * size_of::<u128>();
 /// Keys are prefetched this many rows ahead, because those of tied rows are scattered.
 const PREFETCH_ROWS: usize = 24;
 
@@ -84,9 +84,15 @@ pub(super) fn order(bytes: &[u8], offsets: &[i64], limit: usize, on_tie: &mut dy
     let count = u32::try_from(offsets.len() - 1).expect("callers bound the rows that they sort at once");
     let index_bits = u32::BITS - count.leading_zeros();
     let index_mask = (1_u64 << index_bits) - 1;
+    // Keys of one length, such as numbers, are located without their offsets, which would miss the cache.
+    let width = offsets.get(1).map(|end| (end - offsets[0]) as usize);
+    let width = width.filter(|width| offsets.windows(2).all(|ends| (ends[1] - ends[0]) as usize == *width));
     let span = |word: u64| {
         let row = (word & index_mask) as usize;
-        (offsets[row] as usize, offsets[row + 1] as usize)
+        match width {
+            Some(width) => (offsets[0] as usize + row * width, offsets[0] as usize + (row + 1) * width),
+            None => (offsets[row] as usize, offsets[row + 1] as usize),
+        }
     };
     // A window may extend into the next keys, so the last ones are read from a padded copy.
     let tail_start = bytes.len().saturating_sub(WINDOW_BYTES);
@@ -112,22 +118,23 @@ pub(super) fn order(bytes: &[u8], offsets: &[i64], limit: usize, on_tie: &mut dy
         }
         let prefetch = |word: Option<&u64>| {
             let Some(word) = word else { return };
-            let address = bytes.as_ptr().addr() + offsets[(word & index_mask) as usize] as usize + depth;
+            let address = bytes.as_ptr().addr() + span(*word).0 + depth;
             prefetch_line(address);
             prefetch_line(address + WINDOW_BYTES);
         };
-        let model = *window(span(words[0]).0 + depth);
-        let (mut differing, mut shortest) = ([0; WINDOW_BYTES / 8], depth + WINDOW_BYTES);
-        for (at, (start, end)) in words.iter().map(|word| span(*word)).enumerate() {
+        let halves = |start: usize| {
+            let own = window(start + depth).as_chunks().0;
+            (u128::from_ne_bytes(own[0]), u128::from_ne_bytes(own[1]))
+        };
+        let (model, mut differing, mut shortest) = (halves(span(words[0]).0), (0, 0), depth + WINDOW_BYTES);
+        for at in 0..words.len() {
             prefetch(words.get(at + PREFETCH_ROWS));
-            for ((bits, own), model) in
-                differing.iter_mut().zip(window(start + depth).as_chunks().0).zip(model.as_chunks().0)
-            {
-                *bits |= u64::from_ne_bytes(*own) ^ u64::from_ne_bytes(*model);
-            }
+            let (start, end) = span(words[at]);
+            let own = halves(start);
+            differing = (differing.0 | own.0 ^ model.0, differing.1 | own.1 ^ model.1);
             shortest = shortest.min(end - start);
         }
-        let differing = differing.map(u64::to_ne_bytes);
+        let differing = [differing.0.to_ne_bytes(), differing.1.to_ne_bytes()];
         let compared = choose_fields(&differing.as_flattened()[..shortest - depth], index_bits, &mut fields);
         if !fields.is_empty() {
             for at in 0..words.len() {
