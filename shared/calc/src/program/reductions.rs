@@ -86,8 +86,8 @@ impl JobProgram {
                 return refuse(Code::WrongType)(&message);
             }
             let message = format!(
-                "the type of {name} depends on the row, so it can't be a group key or be reduced by group; write 0.0 \
-                 for 0 beside floats, dec(0) beside decimals, or float(..) or str(..) around it"
+                "the type of {name} depends on the row, which is not allowed in a group key, and only for numbers in \
+                 an aggregate; write 0.0 for 0 beside floats, dec(0) beside decimals, or float(..) or str(..) around it"
             );
             refuse(Code::WrongType)(&message)
         };
