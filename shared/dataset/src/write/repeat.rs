@@ -45,6 +45,29 @@ pub struct TableOrigin {
     pub options: Option<String>,
 }
 
+/// How two runs with the same identity differ. A cause precedes its effects: other input, for example, also changes the
+/// totals in the query.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Difference {
+    Input,
+    ReadOptions,
+    Mode,
+    Partitions,
+    Query,
+}
+
+impl Difference {
+    fn description(self) -> &'static str {
+        match self {
+            Self::Input => "other input",
+            Self::ReadOptions => "other options for reading its input",
+            Self::Mode => "another write mode, such as --append or --overwrite",
+            Self::Partitions => "other partition columns (--partition-by)",
+            Self::Query => "other formulas, variables or options",
+        }
+    }
+}
+
 /// Returns a job's fingerprint: named digests of what it computes and reads. Two runs are compared by the digests that
 /// both have, so a digest is omitted where it is unknown, and its definition must never change.
 pub(super) fn fingerprint(
@@ -164,7 +187,7 @@ impl OutputTarget {
             own.is_some()
                 && own == run.fingerprint.get("workbook")
                 && writer.rereads_any(run)
-                && !writer.differs_from(run)
+                && writer.difference_from(run).is_none()
         }))
     }
 }
@@ -187,23 +210,26 @@ impl DatasetWriter {
         self.rereads("", run) || self.origin.tables.keys().any(|table| self.rereads(table, run))
     }
 
-    /// Returns whether the committed `run` came from another job or other input.
-    fn differs_from(&self, run: &DatasetRun) -> bool {
+    /// Returns how the job or the input of the committed `run` differs from this one's, if it does.
+    fn difference_from(&self, run: &DatasetRun) -> Option<Difference> {
         let agree = |name: &str| Some(self.run.fingerprint.get(name)? == run.fingerprint.get(name)?);
         let rereads_any = self.rereads_any(run);
-        let counts = |name: &String| match name.split_once(' ').unwrap_or((name, "")) {
-            ("paths" | "upload", table) => !self.rereads(table, run),
-            ("files", table) => agree(&digest_name("upload", table)) != Some(true),
+        let difference = |name: &String| match name.split_once(' ').unwrap_or((name, "")) {
+            ("paths" | "upload", table) => (!self.rereads(table, run)).then_some(Difference::Input),
+            ("files", table) => (agree(&digest_name("upload", table)) != Some(true)).then_some(Difference::Input),
             // Totals and earlier passes of a rewrite have new values, so only their formulas can be compared.
             ("job", _) if rereads_any && bound_total(&self.spec).is_some() => {
-                agree("query").is_none() && run.formulas != self.run.formulas
+                (agree("query").is_none() && run.formulas != self.run.formulas).then_some(Difference::Query)
             }
-            ("formulas", _) => rereads_any,
+            ("formulas", _) => rereads_any.then_some(Difference::Query),
             // A comment changes the text, but not the job.
-            ("workbook", _) => false,
-            _ => true,
+            ("workbook", _) => None,
+            ("options", _) => Some(Difference::ReadOptions),
+            ("mode", _) => Some(Difference::Mode),
+            ("partitions", _) => Some(Difference::Partitions),
+            _ => Some(Difference::Query),
         };
-        run.fingerprint.keys().filter(|name| agree(name) == Some(false)).any(counts)
+        run.fingerprint.keys().filter(|name| agree(name) == Some(false)).filter_map(difference).min()
     }
 
     /// Completes a repeat whose job must not be submitted, and returns whether this run is one. Such a job would read
@@ -221,14 +247,15 @@ impl DatasetWriter {
     /// # Errors
     /// If the committed run has the same idempotency key, but came from a different job or input.
     pub(super) fn is_in(&self, manifest: &Manifest) -> Result<bool, DatasetError> {
-        match manifest.run_like(&self.run.id) {
-            Some(run) if run.id != self.run.id && self.differs_from(run) => Err(DatasetError::InvalidData {
-                message: format!("this idempotency key was used in {} for another job or other input", self.dir.root),
+        let earlier = manifest.run_like(&self.run.id).filter(|run| run.id != self.run.id);
+        match earlier.and_then(|run| self.difference_from(run)).map(Difference::description) {
+            Some(difference) => Err(DatasetError::InvalidData {
+                message: format!("this idempotency key was used in {} for a job with {difference}", self.dir.root),
                 hint: Some(
                     "nothing was written; the earlier job's rows are committed, and a new key would apply this job too",
                 ),
             }),
-            _ => Ok(manifest.identities().contains(identity_of(&self.run.id))),
+            None => Ok(manifest.identities().contains(identity_of(&self.run.id))),
         }
     }
 
