@@ -12,7 +12,7 @@ use arrow_array::types::{
 use arrow_array::{Array, OffsetSizeTrait, StringViewArray};
 use arrow_schema::{DataType, TimeUnit};
 use quipu_kernel::columns::{bounds, make_canonical};
-use quipu_kernel::decimal::{from_float, nearest_float, with_places};
+use quipu_kernel::decimal::{from_float, i256, nearest_float, with_places};
 use quipu_kernel::math::canonical;
 use quipu_spec::block::{Column, Decimals, RowError, Texts};
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
@@ -254,7 +254,9 @@ impl Cells<'_> {
             DataType::Decimal32(_, scale) => self.decimals::<Decimal32Type>(*scale, values),
             DataType::Decimal64(_, scale) => self.decimals::<Decimal64Type>(*scale, values),
             DataType::Decimal128(_, scale) => self.decimals::<Decimal128Type>(*scale, values),
-            DataType::Decimal256(_, scale) => self.decimals::<Decimal256Type>(*scale, values),
+            DataType::Decimal256(_, scale) => {
+                values.extend(self.primitive::<Decimal256Type>().iter().map(|units| decimal_to_float(*units, *scale)))
+            }
             ty => with_integers!(ty, round, ()),
         }
         values.resize(self.array.len(), 0.0);
@@ -265,10 +267,16 @@ impl Cells<'_> {
         let places = if let ColumnType::Decimal(places) = self.column.ty { places } else { None };
         if let (DataType::Decimal128(_, own), Some(places)) = (self.array.data_type(), places)
             && u8::try_from(*own) == Ok(places)
-            && let wide = self.primitive::<Decimal128Type>()
-            && wide.iter().fold(true, |fit, units| fit & (i128::from(*units as i64) == *units))
         {
-            return values.units_mut(places).extend(wide.iter().map(|units| *units as i64));
+            let wide = self.primitive::<Decimal128Type>();
+            if wide.iter().fold(true, |fit, units| fit & (i128::from(*units as i64) == *units)) {
+                return values.units_mut(places).extend(wide.iter().map(|units| *units as i64));
+            }
+            if wide.iter().all(|units| Decimal::new(*units, places).is_some()) {
+                return values
+                    .widen()
+                    .extend(wide.iter().map(|units| Decimal::new(*units, places).unwrap_or(Decimal::ZERO)));
+            }
         }
         let mut push = |value: Option<Decimal>| {
             let row = values.len();
@@ -319,14 +327,11 @@ impl Cells<'_> {
     /// Appends the array's decimals to `values`, each rounded to the nearest float.
     fn decimals<T: ArrowPrimitiveType>(&self, scale: i8, values: &mut Vec<f64>)
     where
-        T::Native: std::fmt::Display,
+        T::Native: Into<i128>,
     {
-        let mut text = String::new();
-        for value in self.primitive::<T>() {
-            text.clear();
-            let _ = std::fmt::Write::write_fmt(&mut text, format_args!("{value}"));
-            values.push(decimal(&mut text, scale));
-        }
+        values.extend(
+            self.primitive::<T>().iter().map(|units| decimal_to_float(i256::from_i128((*units).into()), scale)),
+        );
     }
 
     fn strings(&self, values: &mut Texts, faults: &mut Faults) {
@@ -408,20 +413,18 @@ fn decimal_from_units(units: i128, scale: i8) -> Option<Decimal> {
     }
 }
 
-/// Converts a decimal's unscaled digits to the nearest float. A 256-bit decimal may have more digits than [`Decimal`].
-pub(super) fn decimal(digits: &mut String, scale: i8) -> f64 {
-    match (digits.parse::<i128>(), u8::try_from(scale)) {
-        (Ok(units), Ok(scale)) if scale <= DIGITS_MAX => nearest_float(units, scale),
-        _ => {
-            let _ = std::fmt::Write::write_fmt(digits, format_args!("e{}", -i32::from(scale)));
-            digits.parse().unwrap_or(f64::NAN)
-        }
+/// Returns the float nearest to `units * 10^-scale`, which may have more digits than a [`Decimal`].
+#[inline]
+pub(super) fn decimal_to_float(units: i256, scale: i8) -> f64 {
+    match (units.to_i128(), u8::try_from(scale)) {
+        (Some(units), Ok(scale @ ..=DIGITS_MAX)) => nearest_float(units, scale),
+        _ => format!("{units}e{}", -i32::from(scale)).parse().unwrap_or(f64::NAN),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::decimal;
+    use super::decimal_to_float;
 
     #[test]
     fn decimals_round_to_nearest_float() {
@@ -435,7 +438,11 @@ mod tests {
             ("0", 5, "0"),
         ] {
             let expected: f64 = text.parse().unwrap();
-            assert_eq!(decimal(&mut digits.to_string(), scale).to_bits(), expected.to_bits(), "{digits} {scale}");
+            assert_eq!(
+                decimal_to_float(digits.parse().unwrap(), scale).to_bits(),
+                expected.to_bits(),
+                "{digits} {scale}"
+            );
         }
     }
 }

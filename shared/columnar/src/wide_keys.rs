@@ -1,6 +1,6 @@
 //! Finds the keys that lose digits because formulas read decimals of more than 38 digits as floats.
 
-use super::cells::decimal;
+use super::cells::decimal_to_float;
 use super::nested::{nested_field, values_of};
 use super::schema::arrow_schema;
 use super::{ColumnarFile, converted};
@@ -82,7 +82,7 @@ impl WideKeySearch {
     fn add(&mut self, values: &Decimal256Array) {
         for units in values.iter().flatten().filter(|units| self.seen.insert(*units)) {
             let digits = units.to_string();
-            let float = decimal(&mut digits.clone(), values.scale());
+            let float = decimal_to_float(units, values.scale());
             self.rounds = self.rounds || significant_digits(&digits) != significant_digits(&format!("{float:e}"));
             self.merges |= !self.floats.insert(float.to_bits());
         }

@@ -346,13 +346,12 @@ fn with_least_scale(mut units: i64, mut scale: u8) -> Decimal {
 
 /// Compares a decimal with the shortest decimal number that parses as `x`. Returns `None` for NaN.
 pub fn order_float(a: Decimal, x: f64) -> Option<Ordering> {
-    // A decimal of at most 15 digits is the shortest one for its nearest float.
-    if a.units().abs() < FLOAT_DIGITS.into() && a.scale() <= EXACT_SCALE_MAX {
-        return to_float(a).partial_cmp(&x);
+    // Rounding preserves the order, and a decimal of at most 15 digits is the shortest one for its nearest float.
+    let rounded = to_float(a).partial_cmp(&x)?;
+    if rounded.is_ne() || a.units().abs() < FLOAT_DIGITS.into() {
+        return Some(rounded);
     }
-    let Some((digits, exponent)) = shortest(x) else {
-        return 0.0.partial_cmp(&x);
-    };
+    let (digits, exponent) = shortest(x)?;
     let (units, digits) = (a.units(), i128::from(digits));
     let signs = units.signum().cmp(&digits.signum());
     if signs.is_ne() || units == 0 {
@@ -376,17 +375,31 @@ pub fn to_float(a: Decimal) -> f64 {
 /// Returns the float nearest to `units / 10^scale`.
 #[inline]
 pub fn nearest_float(units: i128, scale: u8) -> f64 {
-    // If `units` and the power of ten are both exact as floats, their float quotient is correctly rounded. Otherwise
-    // use the standard library's float parser, which also rounds correctly.
+    // If `units` and the power of ten are both exact as floats, their float quotient is correctly rounded.
     if units.unsigned_abs() <= EXACT_WHOLE.unsigned_abs() && scale <= EXACT_SCALE_MAX {
         return units as i64 as f64 / crate::math::FLOAT_POWERS_OF_TEN[usize::from(scale)];
     }
-    parsed_float(units, scale)
+    nearest_quotient(i256::from_i128(units), scale, 1)
 }
 
-#[cold]
-fn parsed_float(units: i128, scale: u8) -> f64 {
-    format!("{units}e-{scale}").parse().unwrap_or(f64::NAN)
+/// Returns the float nearest to `total / 10^scale / count`, by one integer division. `count` must be positive.
+#[inline(never)]
+fn nearest_quotient(total: i256, scale: u8, count: u64) -> f64 {
+    // The factor 2^scale of the power of ten changes only the result's exponent.
+    let divisor = i256::from_i128(power(scale) >> scale).wrapping_mul(i256::from_i128(count.into()));
+    let size = total.wrapping_abs();
+    // The quotient gets 63 or 64 bits, so that its lowest can record a remainder without affecting a tie.
+    let shift = size.leading_zeros() as i32 - divisor.leading_zeros() as i32 + 63;
+    let (left, right) = (shift.max(0) as u8, (-shift).max(0) as u8);
+    let dividend = size << left >> right;
+    let quotient = match (dividend.to_i128(), divisor.to_i128()) {
+        (Some(dividend), Some(divisor)) => i256::from_parts(dividend.cast_unsigned() / divisor.cast_unsigned(), 0),
+        _ => dividend.wrapping_div(divisor),
+    };
+    let is_inexact = quotient.wrapping_mul(divisor) << right != size << left;
+    let unit = f64::from_bits(((1023 - shift - i32::from(scale)) as u64) << 52);
+    let magnitude = (quotient.as_i128() as u64 | u64::from(is_inexact)) as f64 * unit;
+    if total.is_negative() { -magnitude } else { magnitude }
 }
 
 /// Returns the integer part, if it fits in 64 bits.
@@ -406,24 +419,7 @@ pub fn mean(total: i256, scale: u8, count: u64) -> Option<f64> {
     {
         return Some(total as i64 as f64 / divisor as i64 as f64);
     }
-    let (mut rest, count, mut digits) = (total.wrapping_abs(), i256::from(i128::from(count)), String::new());
-    let mut places = i32::from(scale);
-    // Long division yields more digits than any float needs, plus a sticky digit for the remainder.
-    let whole = rest.checked_div(count)?;
-    rest = rest.checked_rem(count)?;
-    digits.push_str(&whole.to_string());
-    while rest != i256::ZERO && digits.len() < 2 * WIDE_DIGITS_MAX as usize {
-        rest = rest.checked_mul(i256::from(10_i128))?;
-        digits.push_str(&rest.checked_div(count)?.to_string());
-        rest = rest.checked_rem(count)?;
-        places += 1;
-    }
-    if rest != i256::ZERO {
-        digits.push('1');
-        places += 1;
-    }
-    let size: f64 = format!("{digits}e-{places}").parse().ok()?;
-    Some(if total < i256::ZERO { -size } else { size })
+    Some(nearest_quotient(total, scale, count))
 }
 
 #[cfg(test)]

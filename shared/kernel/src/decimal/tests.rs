@@ -157,7 +157,37 @@ fn mean_of_decimals_is_rounded_only_once() {
     assert_eq!(mean(1, 0, 0), None);
 }
 
+#[test]
+fn conversion_to_float_rounds_ties_to_even() {
+    // Above 2^53, odd numbers are halfway between two floats.
+    for whole in [(1 << 53) + 1, (1 << 53) + 3, (1 << 60) + 128, (1 << 60) + 384, 0] {
+        for (scale, offset) in (0..=19).flat_map(|scale| [-1, 0, 1].map(|offset| (scale, offset))) {
+            let value = Decimal::new(whole * 10_i128.pow(scale.into()) + offset, scale).unwrap();
+            assert_eq!(to_float(value), value.to_string().parse::<f64>().unwrap(), "{value}");
+        }
+    }
+    assert_eq!(to_float(Decimal::new(0, 38).unwrap()).to_bits(), 0);
+}
+
 proptest! {
+    #[test]
+    fn mean_matches_the_parsed_digits_of_a_long_division(
+        total in any::<(u128, i128)>(),
+        count in any::<u64>(),
+        shifts in (1..=u8::MAX, 0..64_u32),
+        scale in 0_u8..39,
+    ) {
+        let (total, count) = (i256::from_parts(total.0, total.1) >> shifts.0, (count >> shifts.1).max(1));
+        let (size, divisor) = (total.wrapping_abs(), i256::from_i128(count.into()));
+        let mut digits = format!("{}{}.", if total.is_negative() { "-" } else { "" }, size / divisor);
+        let mut rest = (size % divisor).as_i128();
+        for _ in 0..200 {
+            digits += &(rest * 10 / i128::from(count)).to_string();
+            rest = rest * 10 % i128::from(count);
+        }
+        prop_assert_eq!(mean(total, scale, count), format!("{digits}e-{scale}").parse().ok());
+    }
+
     #[test]
     fn conversion_to_float_matches_the_standard_parser(units in any::<i128>(), shift in 0_u32..128, scale in 0_u8..39) {
         let value = Decimal::new((units >> shift) % 10_i128.pow(37), scale);
