@@ -1,9 +1,11 @@
 """Jobs with enough groups to grow the hash table, and to be merged in many key ranges."""
 
+import math
 import statistics
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from decimal import Decimal
+from fractions import Fraction
 from random import Random
 
 import pyarrow as pa
@@ -63,6 +65,47 @@ def sparse_keys(trial: Trial, seed: str) -> None:
     require(found == {key: n for key, n in counts.items() if n > 1}, "the groups differ from Python's")
 
 
+def wide_ranges(trial: Trial, seed: str) -> None:
+    """Floats of very different magnitudes have Python's exact sums and statistics by group, also if they cancel."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    count, digits = [(20, 300), (3_000, 25)][number % 2]
+    pairs = [(rng.randrange(count), rng.uniform(-1, 1) * 10 ** rng.uniform(-digits, digits)) for _ in range(20_000)]
+    pairs += [(key, -x) for key, x in pairs if key % 2 and abs(x) > 1]
+    rng.shuffle(pairs)
+    table = pa.table({"k": [key for key, _ in pairs], "x": [x for _, x in pairs]})
+    query = "--by=k --reduce=t=sum(x),m=mean(x),s=stddev(x)"
+    rows = rows_of(trial, files_of(rng, table, 2, "parquet"), query, on_cluster=number % 2 == 1)
+    groups: dict[int, list[float]] = defaultdict(list)
+    for key, x in pairs:
+        groups[key].append(x)
+    expected = [
+        {"k": key, "t": math.fsum(own), "m": statistics.mean(own), "s": statistics.stdev(own) if own[1:] else None}
+        for key, own in sorted(groups.items())
+    ]
+    require(rows == expected, "the groups differ from Python's")
+
+
+def long_decimals(trial: Trial, seed: str) -> None:
+    """Decimals beyond 64 bits have Python's exact sums, means and bounds by group, and its nearest floats."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    scale, count = [(18, 20), (30, 3_000)][number % 2]
+    # The first blocks fit in 64 bits.
+    units = [rng.randrange(-(10**18), 10**18) * (1 if row < 20_000 else rng.randrange(10**14)) for row in range(40_000)]
+    xs = [None if rng.random() < 0.1 else Decimal(f"{own}e-{scale}") for own in units]
+    keys = [rng.randrange(count) for _ in xs]
+    table = pa.table({"k": keys, "x": pa.array(xs, pa.decimal128(38, scale))})
+    query = "--by=k --reduce=t=sum(x),m=mean(x),l=min(x),s=stddev(x)"
+    rows = rows_of(trial, files_of(rng, table, 2, "parquet"), query, on_cluster=number % 2 == 1)
+    groups: dict[int, list[Fraction]] = defaultdict(list)
+    for key, x in zip(keys, xs, strict=True):
+        groups[key] += [] if x is None else [Fraction(x)]
+    for row, (key, own) in zip(rows, sorted(groups.items()), strict=True):
+        if own[1:]:
+            found = row["k"], Fraction(row["t"]), row["m"], Fraction(row["l"]), row["s"]
+            expected = key, sum(own), float(sum(own) / len(own)), min(own), statistics.stdev(map(float, own))
+            require(found == expected, f"group {key} differs from Python's")
+
+
 def conditional_sums(trial: Trial, seed: str) -> None:
     """Sums of booleans, and of formulas that are ints in some rows, give Python's, with and without groups."""
     rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
@@ -90,4 +133,4 @@ def conditional_sums(trial: Trial, seed: str) -> None:
             require(float(sums[f"s{index}"]) == float(expected), f"sum({formula}) differs from Python's")
 
 
-CHECKS = {many_groups: 2 * len(KEY_KINDS), sparse_keys: 2, conditional_sums: 2}
+CHECKS = {many_groups: 2 * len(KEY_KINDS), sparse_keys: 2, wide_ranges: 2, long_decimals: 2, conditional_sums: 2}

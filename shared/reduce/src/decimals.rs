@@ -16,14 +16,19 @@ use std::collections::BTreeMap;
 pub(super) struct DecimalSums {
     /// The scale of the first value.
     scale: Option<u8>,
-    /// The sum of the unscaled integers of the values that have `scale`, while it fits in 64 bits. Most sums need only
+    /// The sum of the unscaled integers of the values that have `scale`, while it fits in 128 bits. Most sums need only
     /// this field, and never allocate `rest`.
-    units: i64,
+    units: PackedUnits,
     count: u64,
     /// The sums of values with other scales, and any sum that overflowed `units`, keyed by scale.
     #[expect(clippy::box_collection, reason = "a job holds millions of states, and few have a map")]
     rest: Option<Box<BTreeMap<u8, Halves>>>,
 }
+
+/// An `i128` whose alignment does not enlarge [`DecimalSums`].
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(Rust, packed(8))]
+struct PackedUnits(i128);
 
 /// Separate sums of the values' lower and upper 64 bits, which cannot overflow within 2^63 rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -68,25 +73,29 @@ impl DecimalSums {
     /// Adds `units`, the unscaled sum of `count` decimals, if that needs no allocation. Returns whether the sum was
     /// added.
     #[inline(always)]
-    pub(super) fn add_quickly(&mut self, units: i64, scale: u8, count: u64) -> bool {
+    pub(super) fn add_quickly(&mut self, units: i128, scale: u8, count: u64) -> bool {
         if self.scale.is_some_and(|own| own != scale) {
             return false;
         }
-        let Some(sum) = self.units.checked_add(units) else {
+        let Some(sum) = self.units.0.checked_add(units) else {
             return false;
         };
-        (self.scale, self.units, self.count) = (Some(scale), sum, self.count.saturating_add(count));
+        (self.scale, self.units, self.count) = (Some(scale), PackedUnits(sum), self.count.saturating_add(count));
         true
     }
 
+    #[inline]
     pub(super) fn add_value(&mut self, value: Decimal) {
         self.add_total(value.units(), value.scale(), 1);
     }
 
     /// Adds `units`, the unscaled sum of `count` decimals of the given scale.
+    #[inline(always)]
     pub(super) fn add_total(&mut self, units: i128, scale: u8, count: u64) {
-        self.add(scale, Halves::new(units));
-        self.count = self.count.saturating_add(count);
+        if !self.add_quickly(units, scale, count) {
+            self.add(scale, Halves::new(units));
+            self.count = self.count.saturating_add(count);
+        }
     }
 
     pub(super) fn push<M: Mask>(&mut self, values: &Decimals, mask: M, count: u64) {
@@ -103,11 +112,11 @@ impl DecimalSums {
     }
 
     fn add(&mut self, scale: u8, sum: Halves) {
-        let short = Some(sum.low as i64).filter(|short| Halves::new((*short).into()) == sum);
+        let short = Some(sum.high << 64 | sum.low).filter(|short| Halves::new(*short) == sum);
         if !short.is_some_and(|short| self.add_quickly(short, scale, 0)) {
             // Also move `self.units` into the map and reset it to 0, so that `add_quickly` can succeed for the
             // following values.
-            let own = self.scale.map(|own| (own, Halves::new(std::mem::take(&mut self.units).into())));
+            let own = self.scale.map(|own| (own, Halves::new(std::mem::take(&mut self.units).0)));
             for (scale, sum) in own.into_iter().chain([(scale, sum)]) {
                 self.rest.get_or_insert_default().entry(scale).or_default().add(sum);
             }
@@ -116,21 +125,20 @@ impl DecimalSums {
 
     /// Returns the sum for each scale, in ascending order of scale.
     fn parts(&self) -> Vec<(u8, Halves)> {
-        let own = self.scale.map(|scale| (scale, Halves::new(self.units.into())));
+        let own = self.scale.map(|scale| (scale, Halves::new(self.units.0)));
         let Some(rest) = &self.rest else { return own.into_iter().collect() };
         let mut parts = BTreeMap::clone(rest);
         own.into_iter().for_each(|(scale, sum)| parts.entry(scale).or_default().add(sum));
         parts.into_iter().collect()
     }
 
-    /// Returns the unscaled sum, its scale and the count of values, if the whole sum is held in the 64-bit field
-    /// `units`.
+    /// Returns the unscaled sum, its scale and the count of values, if the whole sum is in `units` and fits in 64 bits.
     #[inline]
     pub(super) fn short(&self) -> Option<(i64, u8, u64)> {
         if self.rest.is_some() {
             return None;
         }
-        Some((self.units, self.scale?, self.count))
+        Some((self.units.0.try_into().ok()?, self.scale?, self.count))
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
@@ -141,8 +149,8 @@ impl DecimalSums {
     /// Returns the sum of the decimals plus `ints`, as an unscaled integer and a scale. Returns `None` if the result
     /// overflows 256 bits.
     fn total(&self, ints: i128) -> Option<(i256, u8)> {
-        if let (Some((units, scale, _)), 0) = (self.short(), ints) {
-            return Some((i256::from_i128(units.into()), scale));
+        if let (None, Some(scale), 0) = (&self.rest, self.scale, ints) {
+            return Some((i256::from_i128(self.units.0), scale));
         }
         let parts = self.parts();
         let scale = parts.last().map_or(0, |(scale, _)| *scale);

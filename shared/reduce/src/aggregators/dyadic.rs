@@ -1,10 +1,12 @@
 //! Exact sums whose state takes 32 bytes. They rely on the fact that every float, and every product of two floats, is
 //! an integer times a power of two.
 //!
-//! The sum of ordinary data fits in 128 bits with an exponent. Anything that does not fit moves to a big integer.
+//! The sum of ordinary data fits in 128 bits with an exponent. A sum that does not fit becomes a [`LongSum`].
 
 use super::Numeric;
+use super::long_sum::LongSum;
 use crate::encoding::{put_count, put_slice, take_count, take_slice};
+use crate::prefetch::prefetch;
 use crate::wide;
 use num_bigint::{BigInt, Sign};
 use quipu_kernel::decimal::i256;
@@ -17,9 +19,6 @@ pub(super) const SHIFT_MAX: u32 = 62;
 const SPARE_BITS: i32 = 24;
 /// Bound on the exponent of a sum: every set bit in a sum of products of two floats lies between 2^-2304 and 2^2304.
 const EXPONENT_MAX: u32 = 2_304;
-/// The memory charged for a sum that has moved to a big integer. The real size is at most twice this value, and usually
-/// a fifth of it.
-const LONG_BYTES: usize = 288;
 /// A quotient of 64-bit ints stays a normal float when it is scaled by a power of two below this exponent.
 const SCALED_EXPONENT_MAX: i32 = 900;
 const PLUS_INFINITY: u8 = 1;
@@ -146,14 +145,14 @@ pub(super) fn term(x: Numeric) -> Option<(i64, i32)> {
     }
 }
 
-/// An exact sum with the value `units * 2^exponent + long`. `long` holds what did not fit in 128 bits.
+/// An exact sum with the value `units * 2^exponent`. Once that does not fit, `long` holds the sum, and `units` is 0.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExactSum {
     units: i128,
     exponent: i32,
     /// Flags for the infinities that were added.
     special: u8,
-    long: Option<Box<Dyadic>>,
+    long: Option<Box<LongSum>>,
 }
 
 impl ExactSum {
@@ -172,9 +171,12 @@ impl ExactSum {
         }
     }
 
-    /// Adds `x` with a single multiplication. Returns false, leaving the sum unchanged, if that is not possible.
+    /// Adds `x` without rescaling or allocating. Returns false, leaving the sum unchanged, if that is not possible.
     #[inline(always)]
     pub(super) fn add_quickly(&mut self, x: Numeric) -> bool {
+        if let Some(long) = &mut self.long {
+            return term(x).is_some_and(|(units, exponent)| long.add_in_place(units.into(), exponent));
+        }
         if let (Numeric::Int(int), 0) = (x, self.exponent) {
             return self.units.checked_add(int.into()).map(|sum| self.units = sum).is_some();
         }
@@ -195,7 +197,9 @@ impl ExactSum {
     #[inline(always)]
     fn add_short(&mut self, units: i128, exponent: i32) {
         let shift = exponent.wrapping_sub(self.exponent).cast_unsigned();
-        if shift <= SHIFT_MAX
+        if let Some(long) = &mut self.long {
+            long.add(units, exponent);
+        } else if shift <= SHIFT_MAX
             && let Some(sum) = self.units.checked_add(units << shift)
         {
             self.units = sum;
@@ -209,6 +213,9 @@ impl ExactSum {
         if units == 0 {
             return;
         }
+        if let Some(long) = &mut self.long {
+            return long.add(units, exponent);
+        }
         if self.units != 0 {
             let least = exponent.min(self.exponent);
             let aligned = |units: i128, exponent: i32| {
@@ -220,21 +227,23 @@ impl ExactSum {
                 (self.units, self.exponent) = (sum, least);
                 return;
             }
-            self.add_long(Dyadic { units: self.units.into(), exponent: self.exponent });
+            return self.make_long().add(units, exponent);
         }
         (self.units, self.exponent) = (units, exponent);
     }
 
     #[cold]
-    fn add_long(&mut self, more: Dyadic) {
+    fn make_long(&mut self) -> &mut LongSum {
         let long = self.long.get_or_insert_default();
-        **long = std::mem::take(&mut **long) + more;
+        long.add(std::mem::take(&mut self.units), self.exponent);
+        long
     }
 
     /// Returns the sum, or `None` if an infinity or NaN was added.
     pub(super) fn total(&self) -> Option<Dyadic> {
-        let short = Dyadic { units: self.units.into(), exponent: self.exponent };
-        (self.special == 0).then(|| self.long.iter().fold(short, |sum, long| sum + Dyadic::clone(long)))
+        let (units, exponent) =
+            self.long.as_ref().map_or_else(|| (self.units.into(), self.exponent), |long| long.total());
+        (self.special == 0).then_some(Dyadic { units, exponent })
     }
 
     /// Returns the sum as an `i128`, or `None` if it does not fit. Intended for sums to which only ints were added.
@@ -270,7 +279,14 @@ impl ExactSum {
 
     #[inline(always)]
     pub(super) fn heap_bytes(&self) -> usize {
-        if self.long.is_some() { LONG_BYTES } else { 0 }
+        self.long.as_ref().map_or(0, |long| long.memory_bytes())
+    }
+
+    #[inline(always)]
+    pub(super) fn prefetch_heap(&self) {
+        if let Some(long) = &self.long {
+            prefetch(&**long);
+        }
     }
 
     /// Serializes the sum as an odd integer in two's complement, followed by its binary exponent. A sum that is 0 or
@@ -307,7 +323,15 @@ impl ExactSum {
         match units.len() {
             0 => self.special |= u8::try_from(exponent).ok().filter(|special| *special <= NAN)?,
             1..=16 => self.add_any(signed_int(units), exponent),
-            _ => self.add_long(Dyadic { units: BigInt::from_signed_bytes_le(units), exponent }),
+            len => {
+                // Only the most significant chunk has a sign.
+                let (chunks, top) = units.split_at((len - 1) / 8 * 8);
+                let long = self.make_long();
+                long.add(signed_int(top), exponent + 8 * chunks.len() as i32);
+                for (chunk, exponent) in chunks.as_chunks().0.iter().zip((exponent..).step_by(64)) {
+                    long.add(u64::from_le_bytes(*chunk).into(), exponent);
+                }
+            }
         }
         Some(())
     }
@@ -374,9 +398,12 @@ impl ProductSum {
     }
 
     /// Computes, without storing them, the `units` that the two partial sums would have after adding the square of `x`.
-    /// [`Self::set`] stores the result. Returns `None` if the addition would have to change an exponent.
+    /// [`Self::set`] stores the result. Returns `None` if a sum is long, or would have to change its exponent.
     #[inline(always)]
     pub(super) fn with_square(&self, x: Numeric) -> Option<[i128; 2]> {
+        if self.0.iter().any(|half| half.long.is_some()) {
+            return None;
+        }
         // Except for `i64::MIN`, both halves of a square fit in 64 bits.
         let (units, exponent) = term(x).filter(|(units, _)| *units != i64::MIN)?;
         let square = i128::from(units).wrapping_mul(units.into());
@@ -429,6 +456,11 @@ impl ProductSum {
     #[inline(always)]
     pub(super) fn heap_bytes(&self) -> usize {
         self.0[0].heap_bytes() + self.0[1].heap_bytes()
+    }
+
+    #[inline(always)]
+    pub(super) fn prefetch_heap(&self) {
+        self.0.iter().for_each(ExactSum::prefetch_heap);
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {

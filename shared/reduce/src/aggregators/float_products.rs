@@ -66,7 +66,7 @@ impl ExponentWindow {
 }
 
 /// Returns whether no int has more bits than the mantissa of a float.
-pub(super) fn fit_mantissas(ints: &[i64]) -> bool {
+fn fit_mantissas(ints: &[i64]) -> bool {
     let (least, greatest) = bounds(ints);
     least.unsigned_abs().max(greatest.unsigned_abs()) < 1 << f64::MANTISSA_DIGITS
 }

@@ -9,6 +9,7 @@ mod distinct;
 mod dyadic;
 mod float_products;
 mod leaders;
+mod long_sum;
 mod product;
 mod quantiles;
 mod ranked;
@@ -26,10 +27,10 @@ pub use quantiles::VALUES_KEPT_MAX;
 pub(super) use quantiles::state_of_sketch;
 
 use super::{DISTINCT_EXACT_MAX, ReduceError};
-use float_products::fit_mantissas;
 use leaders::Leaders;
 use quipu_kernel::decimal::{nearest_float, to_float};
 use quipu_spec::block::{Block, Column, Decimals, Values};
+use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
 use states::{AnyStates, new_states};
 use std::fmt::Debug;
@@ -117,7 +118,7 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     }
     /// Like [`Self::add_quickly`], for a decimal.
     #[inline(always)]
-    fn add_units(&self, _state: &mut Self::State, _units: i64, _scale: u8) -> bool {
+    fn add_decimal(&self, _state: &mut Self::State, _x: Decimal) -> bool {
         false
     }
     /// Converts a column to one word per row for [`Self::add_words`], if that is all that the aggregator needs of a row.
@@ -450,15 +451,17 @@ impl Accumulators {
     }
 }
 
-/// Converts a column of decimals to the nearest floats. Returns `None` for other columns, and for decimals that are too
-/// long to convert by a division, because converting their excluded rows would be slow.
+/// Converts a column of decimals to the nearest floats. Returns `None` for other columns.
 fn decimals_as_floats(values: &Values) -> Option<Values> {
-    let Column::Decimal(Decimals::Scaled { units, scale }) = &values.column else { return None };
-    // A power of ten is exact as a float if its power of five is.
-    let divides = 5_i64.checked_pow((*scale).into()).is_some_and(|power| fit_mantissas(&[power]));
-    (divides && fit_mantissas(units)).then(|| Values {
+    let Column::Decimal(decimals) = &values.column else { return None };
+    Some(Values {
         first_row: values.first_row,
-        column: Column::Float(units.iter().map(|units| nearest_float((*units).into(), *scale)).collect()),
+        column: Column::Float(match decimals {
+            Decimals::Scaled { units, scale } => {
+                units.iter().map(|units| nearest_float((*units).into(), *scale)).collect()
+            }
+            Decimals::Any(all) => all.iter().copied().map(to_float).collect(),
+        }),
         states: values.states.clone(),
         errors: Vec::new(),
     })

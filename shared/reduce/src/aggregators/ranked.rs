@@ -232,8 +232,7 @@ enum Threshold {
     None,
     Float(f64),
     Int(i64),
-    /// A decimal, as its unscaled integer and its scale.
-    Decimal(i64, u8),
+    Decimal(Decimal),
 }
 
 impl Threshold {
@@ -241,7 +240,7 @@ impl Threshold {
         match *value {
             InputCell::Float(bits) => Self::Float(f64::from_bits(bits)),
             InputCell::Int(int) | InputCell::Date(int) | InputCell::Timestamp(int) => Self::Int(int),
-            InputCell::Decimal(x) => x.units().try_into().map_or(Self::None, |units| Self::Decimal(units, x.scale())),
+            InputCell::Decimal(x) => Self::Decimal(x),
             _ => Self::None,
         }
     }
@@ -322,8 +321,8 @@ impl Aggregator for RankedAggregator {
     }
 
     #[inline(always)]
-    fn add_units(&self, state: &mut RankedRows, units: i64, scale: u8) -> bool {
-        matches!(state.worst, Threshold::Decimal(worst, own) if own == scale && units.cmp(&worst) == self.losing_order())
+    fn add_decimal(&self, state: &mut RankedRows, x: Decimal) -> bool {
+        matches!(state.worst, Threshold::Decimal(worst) if decimal::order(x, worst) == self.losing_order())
     }
 
     fn add_all(&self, state: &mut RankedRows, column: &Column) -> bool {
@@ -385,7 +384,7 @@ impl Aggregator for RankedAggregator {
                 Threshold::None => false,
                 Threshold::Float(x) => self.add_quickly(state, Numeric::Float(x)),
                 Threshold::Int(x) => self.add_quickly(state, Numeric::Int(x)),
-                Threshold::Decimal(units, scale) => self.add_units(state, units, scale),
+                Threshold::Decimal(x) => self.add_decimal(state, x),
             };
             if !loses {
                 self.offer(state, value, row, || SmallVec::from_slice(&inputs[..inputs.len() - bytes.len()]));

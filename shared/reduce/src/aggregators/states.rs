@@ -10,6 +10,7 @@ use crate::kernels::count_valid;
 use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch_at, prefetch_whole};
 use foldhash::fast::RandomState;
 use quipu_spec::block::{Column, Decimals, RowState};
+use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{Reduction, Scalar};
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -298,8 +299,11 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
                 self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Int(x.into())));
             }
             Column::Decimal(Decimals::Scaled { units, scale }) => {
-                self.push_each(rows, (groups, units), |own, state, units| own.add_units(state, units, *scale));
+                self.push_each(rows, (groups, units), |own, state, units| {
+                    own.add_decimal(state, Decimal::from_i64_units(units, *scale))
+                });
             }
+            Column::Decimal(Decimals::Any(all)) => self.push_each(rows, (groups, all), L::add_decimal),
             _ => self.push_each(rows, (groups, groups), |_, _, _| false),
         }
     }

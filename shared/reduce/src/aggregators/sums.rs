@@ -9,7 +9,7 @@ use crate::ReduceError;
 use crate::decimals::DecimalSums;
 use crate::encoding::{absorb_count, put, put_count, take, take_count};
 use crate::wide;
-use quipu_spec::decimal::DIGITS_MAX;
+use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{Reduction, Scalar};
 
 #[derive(Clone, Debug)]
@@ -132,7 +132,7 @@ impl Aggregator for DecimalSumAggregator {
     #[inline(always)]
     fn add_totals(&self, sums: &mut DecimalSums, layout: TotalsLayout, totals: &[i64]) {
         let mut add = |count: i64, units: i64, scale| {
-            if count > 0 && !sums.add_quickly(units, scale, count.cast_unsigned()) {
+            if count > 0 {
                 sums.add_total(units.into(), scale, count.cast_unsigned());
             }
         };
@@ -153,8 +153,8 @@ impl Aggregator for DecimalSumAggregator {
     }
 
     #[inline(always)]
-    fn add_units(&self, sums: &mut DecimalSums, units: i64, scale: u8) -> bool {
-        sums.add_quickly(units, scale, 1)
+    fn add_decimal(&self, sums: &mut DecimalSums, x: Decimal) -> bool {
+        sums.add_quickly(x.units(), x.scale(), 1)
     }
 
     fn write(&self, sums: &DecimalSums, out: &mut Vec<u8>) {
@@ -177,7 +177,7 @@ impl Aggregator for DecimalSumAggregator {
             && let (Some(low), Some(0), Some(count @ 1..)) =
                 (take_count(&mut rest), take_count(&mut rest), take_count(&mut rest))
             && low.is_multiple_of(2)
-            && sums.add_quickly((low >> 1).cast_signed(), *scale, count)
+            && sums.add_quickly((low >> 1).into(), *scale, count)
         {
             *bytes = rest;
             return Some(());
@@ -291,6 +291,12 @@ impl Aggregator for SpreadAggregator {
     }
 
     #[inline(always)]
+    fn prefetch_heap((_, sum, squares): &Self::State) {
+        sum.prefetch_heap();
+        squares.prefetch_heap();
+    }
+
+    #[inline(always)]
     fn heap_bytes((_, sum, squares): &Self::State) -> usize {
         sum.heap_bytes() + squares.heap_bytes()
     }
@@ -394,6 +400,12 @@ impl Aggregator for PairAggregator {
 
     fn result(&self, state: &PairSums, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
         Ok(state.value(reduction).unwrap_or(Some(f64::NAN)).into())
+    }
+
+    #[inline(always)]
+    fn prefetch_heap(state: &PairSums) {
+        state.sums.iter().for_each(ExactSum::prefetch_heap);
+        state.products.iter().for_each(ProductSum::prefetch_heap);
     }
 
     #[inline(always)]

@@ -87,6 +87,27 @@ fn totals_of_mixed_types_match_row_by_row() {
 }
 
 #[test]
+fn sums_of_a_wide_range_match_row_by_row() {
+    use Reduction::{Corr, Stddev, Sum};
+    for octaves in [80, 2_000] {
+        let wide =
+            ints(1_001).zip(ints(octaves)).map(|(int, octave)| int as f64 / 7.0 * 2_f64.powi(octave as i32 - 330));
+        let wide = Column::Float(wide.collect());
+        assert_blocks_match_rows(&[Sum, Stddev], &[&wide]);
+        assert_blocks_match_rows(&[Corr], &[&wide, &floats()]);
+    }
+}
+
+#[test]
+fn decimals_beyond_64_bits_match_row_by_row() {
+    use Reduction::{Bottom, Corr, Stddev, Top};
+    let wide = |int: i64| Decimal::new(i128::from(int) << 60, if int % 9 == 0 { 2 } else { 18 }).unwrap();
+    let wide = Column::Decimal(ints(100_003).map(wide).collect());
+    assert_blocks_match_rows(&[Top { rows: 2 }, Bottom { rows: 1 }, Stddev], &[&wide]);
+    assert_blocks_match_rows(&[Corr], &[&wide, &floats()]);
+}
+
+#[test]
 fn totals_of_booleans_match_row_by_row() {
     use Reduction::{All, Any, Corr, Count, Mean, Stddev, Sum, WeightedMean};
     let flags = Column::Boolean(ints(7).map(|int| int > 1).collect());

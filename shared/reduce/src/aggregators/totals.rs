@@ -253,12 +253,16 @@ impl Totals {
                 for (chunk, (floats, groups)) in floats.chunks(SPLIT_ROWS).zip(groups.chunks(SPLIT_ROWS)).enumerate() {
                     let mut groups = Cow::Borrowed(groups);
                     if !split_all(&split, floats, &mut parts) {
-                        for ((group, x), row) in groups.to_mut().iter_mut().zip(floats).zip(0_usize..) {
-                            if !split.parts(*x).1 && (*group as usize) < count {
-                                refused.push(chunk * SPLIT_ROWS + row);
-                                *group = NO_GROUP;
-                            }
+                        // Floats of a wide range would make a branch unpredictable.
+                        let mut len = refused.len();
+                        refused.resize(len + floats.len(), 0);
+                        for ((group, x), row) in groups.to_mut().iter_mut().zip(floats).zip(chunk * SPLIT_ROWS..) {
+                            let is_refused = !split.parts(*x).1 & ((*group as usize) < count);
+                            refused[len] = row;
+                            len += usize::from(is_refused);
+                            *group |= u32::from(is_refused).wrapping_mul(NO_GROUP);
                         }
+                        refused.truncate(len);
                     }
                     scatter(&mut self.cells, &groups, parts.iter().map(|[high, low]| [1, *high, *low]));
                 }
