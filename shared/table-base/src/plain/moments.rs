@@ -22,29 +22,43 @@ pub(super) fn date(text: &[u8]) -> Option<i64> {
     if is_in_every_year && year > 0 { Some(days_of(year, month, day)) } else { date_of(year, month, day) }
 }
 
-/// Parses a timestamp with seconds, and optionally with up to six decimal places and an offset. Returns its
-/// microseconds, and whether it has an offset.
+/// Parses a timestamp with minutes, and optionally with seconds and an offset. Returns its microseconds, and whether it
+/// has an offset. Returns `None` if it has a fraction of a microsecond.
 #[inline]
 pub(crate) fn timestamp(text: &[u8]) -> Option<(i64, bool)> {
     let (day, time) = text.split_at_checked(10)?;
-    let [b'T' | b' ', h0, h1, b':', m0, m1, b':', s0, s1, ref rest @ ..] = *time else { return None };
-    let seconds = 3600 * two_digits(h0, h1, 24)? + 60 * two_digits(m0, m1, 60)? + two_digits(s0, s1, 60)?;
-    let (mut local, mut offset) = (date(day)? * MICROSECONDS_PER_DAY + 1_000_000 * seconds, rest);
-    if let [b'.', b'0'..=b'9', ..] = offset {
-        offset = &offset[1..];
-        for unit in [100_000, 10_000, 1_000, 100, 10, 1] {
-            let [digit @ b'0'..=b'9', after @ ..] = offset else { break };
-            (local, offset) = (local + unit * i64::from(digit - b'0'), after);
-        }
-    }
+    let [b'T' | b' ', h0, h1, b':', m0, m1, ref rest @ ..] = *time else { return None };
+    let (microseconds, offset) = seconds(rest)?;
+    let minute = 60 * two_digits(h0, h1, 24)? + two_digits(m0, m1, 60)?;
+    let local = date(day)? * MICROSECONDS_PER_DAY + 60_000_000 * minute + microseconds;
     let minutes = match *offset {
         [] | [b'Z'] => return Some((local, !offset.is_empty())),
         [b'+' | b'-', h0, h1] => 60 * two_digits(h0, h1, 24)?,
-        [b'+' | b'-', h0, h1, b':', m0, m1] => 60 * two_digits(h0, h1, 24)? + two_digits(m0, m1, 60)?,
+        [b'+' | b'-', h0, h1, b':', m0, m1] | [b'+' | b'-', h0, h1, m0, m1] => {
+            60 * two_digits(h0, h1, 24)? + two_digits(m0, m1, 60)?
+        }
         _ => return None,
     };
     let moment = local + 60_000_000 * if offset[0] == b'-' { minutes } else { -minutes };
     TIMESTAMPS.contains(&moment).then_some((moment, true))
+}
+
+/// Parses the colon and the seconds at the start of `text`, if it has them. Returns microseconds, and the remaining text.
+#[inline(always)]
+fn seconds(text: &[u8]) -> Option<(i64, &[u8])> {
+    let [b':', s0, s1, ref rest @ ..] = *text else { return Some((0, text)) };
+    let (mut microseconds, mut rest) = (1_000_000 * two_digits(s0, s1, 60)?, rest);
+    if let [b'.', b'0'..=b'9', ..] = rest {
+        rest = &rest[1..];
+        for unit in [100_000, 10_000, 1_000, 100, 10, 1] {
+            let [digit @ b'0'..=b'9', after @ ..] = rest else { break };
+            (microseconds, rest) = (microseconds + unit * i64::from(digit - b'0'), after);
+        }
+        if let [b'0', b'0', b'0', after @ ..] | [b'0', b'0', after @ ..] | [b'0', after @ ..] = rest {
+            rest = after;
+        }
+    }
+    Some((microseconds, rest))
 }
 
 #[cfg(test)]
@@ -63,12 +77,23 @@ mod tests {
     }
 
     #[test]
+    fn fractions_of_a_microsecond_need_the_general_parser() {
+        for fraction in ["1234561", "12345601", "123456001", "1234560000"] {
+            assert_eq!(timestamp(format!("2020-11-16 23:56:43.{fraction}").as_bytes()), None, "{fraction}");
+        }
+    }
+
+    #[test]
     fn timestamps_with_any_changed_byte_agree_with_the_general_parser() {
         for valid in [
             "2024-02-29 23:50:50",
             "1969-12-31T20:00:09.123456Z",
             "0001-01-01T00:00:00.5-00",
             "9999-12-31 23:59:59.250+23:30",
+            "2020-11-16 23:56:43.466078000-0500",
+            "2020-11-16T23:56:43.4660780Z",
+            "2020-11-16 23:56",
+            "2020-11-16T23:56+01:00",
         ] {
             assert!(timestamp(valid.as_bytes()).is_some(), "{valid}");
             for (at, byte) in (0..valid.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
