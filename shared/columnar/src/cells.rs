@@ -255,7 +255,7 @@ impl Cells<'_> {
             DataType::Decimal64(_, scale) => self.decimals::<Decimal64Type>(*scale, values),
             DataType::Decimal128(_, scale) => self.decimals::<Decimal128Type>(*scale, values),
             DataType::Decimal256(_, scale) => {
-                values.extend(self.primitive::<Decimal256Type>().iter().map(|units| decimal_to_float(*units, *scale)))
+                values.extend(self.primitive::<Decimal256Type>().iter().map(|units| decimal_to_float(*units, *scale)));
             }
             ty => with_integers!(ty, round, ()),
         }

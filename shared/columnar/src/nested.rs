@@ -69,6 +69,16 @@ fn steps<'t>(mut ty: &'t DataType, path: &str) -> Option<(Vec<usize>, &'t Field)
 /// ancestors is, or a list is too short.
 pub(super) fn values_of(mut array: &ArrayRef, path: &str) -> Result<ArrayRef, ArrowError> {
     let Some((steps, _)) = steps(array.data_type(), path) else { return Ok(Arc::clone(array)) };
+    let mut steps = steps.into_iter().peekable();
+    // The field of a struct without nulls needs no copy.
+    while let Some(fields) = array.as_struct_opt().filter(|fields| fields.null_count() == 0)
+        && let Some(step) = steps.next()
+    {
+        array = fields.column(step);
+    }
+    if steps.peek().is_none() {
+        return Ok(Arc::clone(array));
+    }
     let mut indexes: Vec<Option<usize>> = (0..array.len()).map(Some).collect();
     for step in steps {
         let (inner, child_index): (&ArrayRef, &dyn Fn(usize) -> Option<usize>) = match array.data_type() {
@@ -91,4 +101,26 @@ pub(super) fn values_of(mut array: &ArrayRef, path: &str) -> Result<ArrayRef, Ar
 fn element<O: OffsetSizeTrait>(lists: &ArrayRef, row: usize, index: usize) -> Option<usize> {
     let offsets = lists.as_list::<O>().value_offsets();
     (offsets[row].as_usize()..offsets[row + 1].as_usize()).nth(index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_array::{Int64Array, StructArray};
+
+    fn wrapped(name: &str, child: ArrayRef, null_row: Option<usize>) -> ArrayRef {
+        let fields = vec![Field::new(name, child.data_type().clone(), true)];
+        let nulls = null_row.map(|null_row| (0..child.len()).map(|row| row != null_row).collect());
+        Arc::new(StructArray::new(fields.into(), vec![child], nulls))
+    }
+
+    #[test]
+    fn field_is_null_where_any_struct_around_it_is() {
+        for (outer, inner) in [(None, None), (Some(0), None), (Some(1), None), (None, Some(2)), (Some(1), Some(2))] {
+            let column = wrapped("a", wrapped("b", Arc::new(Int64Array::from_iter_values(0..4)), inner), outer);
+            let expected = (1..4).map(|row| (![outer, inner].contains(&Some(row))).then_some(row as i64));
+            let found = values_of(&column.slice(1, 3), ".a.b").unwrap();
+            assert_eq!(found.as_primitive(), &expected.collect::<Int64Array>(), "{outer:?} {inner:?}");
+        }
+    }
 }
