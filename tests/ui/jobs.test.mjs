@@ -27,7 +27,7 @@ test('a job is watched to its end without a reload', async (t) => {
   // The job runs slowly until its progress has been seen.
   cluster.throttleWorkers();
   t.after(() => cluster.releaseWorkers());
-  const id = await cluster.submit(sampleSpec(50_000_000, { name: 'watched', reductions: ['mean', { histogram: { lo: -2, hi: 4, bins: 20 } }] }));
+  const id = await cluster.submit(sampleSpec(200_000_000, { name: 'watched', reductions: ['mean', { histogram: { lo: -2, hi: 4, bins: 20 } }] }));
   // However slow the browser is, it sees the job before its end.
   await cluster.change(id, 'pause');
   await page.goto(`/jobs/${id}`);
