@@ -1,6 +1,6 @@
 //! A stable external merge sort, which keeps its runs in memory for as long as they fit.
 
-use super::merge::{RunMerge, RunPage};
+use super::merge::{RunMerge, RunPages};
 use super::rows::{SortRows, shortest_start};
 use super::space::SortSpace;
 use super::spill::SortFile;
@@ -22,6 +22,12 @@ const RUN_BYTES_MAX: usize = 16 << 20;
 const PAGE_BYTES: Range<usize> = 32 << 10..512 << 10;
 /// The memory holds this many pages, within [`PAGE_BYTES`].
 const PAGES: usize = 2048;
+/// The memory of a page's slice of one column, apart from its values.
+const SLICE_BYTES: usize = 160;
+/// A page has at least this many bytes per column, so that most of its memory holds values.
+const COLUMN_PAGE_BYTES_MIN: usize = 1 << 10;
+/// A merge reads at least this many runs at once, whatever the memory.
+const MERGED_RUNS_MIN: usize = 16;
 /// With a row limit, the sort collects twice the limit plus this many rows before it drops those beyond the limit.
 const SLACK_ROWS: usize = 4_096;
 
@@ -66,16 +72,17 @@ impl MemoryRun {
     /// Sorts `parts`, and divides the first `limit` rows into pages.
     fn new(parts: &[SortRows], limit: usize, page_bytes: usize) -> io::Result<Self> {
         let (all, mut run) = (SortRows::sorted(parts, limit)?, Self::default());
+        let page_bytes = page_bytes.max(COLUMN_PAGE_BYTES_MIN * all.columns.len());
         while run.rows < all.len() {
             let rows = shortest_start(run.rows..all.len(), &|rows| all.bytes(rows) >= page_bytes);
             run.pages.push(all.slice(&rows));
             run.rows = rows.end;
         }
-        Ok(Self { bytes: all.bytes(0..all.len()), ..run })
+        Ok(Self { bytes: all.bytes(0..all.len()) + run.pages.len() * all.columns.len() * SLICE_BYTES, ..run })
     }
 
-    fn into_pages(self) -> Vec<RunPage> {
-        self.pages.into_iter().map(RunPage::Held).collect()
+    fn into_pages(self) -> RunPages {
+        RunPages::Held(self.pages.into_iter())
     }
 }
 
@@ -87,7 +94,7 @@ pub(crate) struct ExternalSort {
     space: Box<dyn SortSpace>,
     file: Option<SortFile>,
     /// The runs in input order: first those that are `spilled`, then those `held`, then those still `sorting`.
-    spilled: Vec<Vec<RunPage>>,
+    spilled: Vec<RunPages>,
     held: VecDeque<MemoryRun>,
     sorting: OrderedTasks<MemoryRun>,
 }
@@ -128,9 +135,15 @@ impl ExternalSort {
         while let Some(run) = self.sorting.pop()? {
             self.hold(run)?;
         }
+        if self.reserved_bytes().is_none() {
+            self.spill_held()?;
+            self.reduce_spilled()?;
+        }
         self.spilled.extend(self.held.into_iter().map(MemoryRun::into_pages));
-        let (mut merge, mut rows) = (RunMerge::new(self.spilled, self.file, self.limit)?, 0);
-        while let Some(parts) = merge.next_range(unit_rows - rows % unit_rows, self.sizes.range_bytes)? {
+        let (mut merge, mut rows) = (RunMerge::new(self.spilled, &mut self.file, self.limit)?, 0);
+        while let Some(parts) =
+            merge.next_range(unit_rows - rows % unit_rows, self.sizes.range_bytes, &mut self.file)?
+        {
             rows += parts.iter().map(SortRows::len).sum::<usize>();
             emit(parts)?;
         }
@@ -145,8 +158,19 @@ impl ExternalSort {
         self.held.iter().map(|run| run.bytes).sum()
     }
 
+    /// Returns the memory for merging this many spilled runs: the current page of each, and one that a task still uses.
+    fn merge_bytes(&self, runs: usize) -> usize {
+        2 * runs * self.file.as_ref().map_or(0, SortFile::mean_page_bytes)
+    }
+
+    /// Returns the memory that the final merge needs for the spilled runs, or `None` if that is too much to keep other
+    /// runs in memory beside them.
+    fn reserved_bytes(&self) -> Option<usize> {
+        Some(self.merge_bytes(self.spilled.len())).filter(|bytes| *bytes <= self.sizes.held_bytes / 2)
+    }
+
     fn hold(&mut self, run: MemoryRun) -> io::Result<()> {
-        let SortSizes { held_bytes, page_bytes, .. } = self.sizes;
+        let held_bytes = self.sizes.held_bytes;
         if run.rows == 0 {
             return Ok(());
         }
@@ -154,39 +178,75 @@ impl ExternalSort {
         if self.held_rows() > self.limit.saturating_mul(2).saturating_add(SLACK_ROWS)
             && self.held_bytes() <= held_bytes / 2
         {
-            self.merge_held(&mut |sort, range| {
+            let runs = self.take_held()?;
+            self.merge(runs, &mut |sort, range| {
                 sort.held.push_back(range);
                 Ok(())
             })?;
             let last_page = self.held.back().and_then(|run| run.pages.last());
             self.threshold = last_page.map(|page| page.keys.value(page.len() - 1).into());
         }
-        // The final merge needs a page of each spilled run. Once those pages would take a quarter of the memory, runs
-        // are merged before they are spilled, so that their number grows slowly.
-        while let merge_bytes = (self.spilled.len() * page_bytes).min(held_bytes / 4)
-            && self.held_bytes() + merge_bytes > held_bytes
-        {
-            let mut pages = Vec::new();
-            if merge_bytes < held_bytes / 4 {
-                let oldest = self.held.pop_front().unwrap_or_default();
-                self.spill(oldest, &mut pages)?;
+        // Once many runs are spilled, further ones are merged first, so that their number grows slowly.
+        while self.held_bytes() + self.reserved_bytes().unwrap_or(0) > held_bytes {
+            if self.reserved_bytes().is_some() {
+                let (oldest, start) = (self.held.pop_front().unwrap_or_default(), self.file_bytes());
+                self.write(oldest)?;
+                self.spilled.push(RunPages::Spilled(start..self.file_bytes()));
             } else {
-                self.merge_held(&mut |sort, range| sort.spill(range, &mut pages))?;
+                self.spill_held()?;
             }
-            self.spilled.push(pages);
         }
         Ok(())
     }
 
-    /// Removes the runs in memory, and passes their first `limit` rows to `emit` in sort order.
-    fn merge_held(&mut self, emit: &mut dyn FnMut(&mut Self, MemoryRun) -> io::Result<()>) -> io::Result<()> {
-        // Include the runs that are being sorted, because the merge needs the memory of their tasks.
+    /// Removes the runs in memory, including those being sorted, because a merge needs the memory of their tasks.
+    fn take_held(&mut self) -> io::Result<Vec<RunPages>> {
         while let Some(run) = self.sorting.pop()? {
             self.held.push_back(run);
         }
+        Ok(self.held.drain(..).map(MemoryRun::into_pages).collect())
+    }
+
+    /// Spills the runs in memory as one.
+    fn spill_held(&mut self) -> io::Result<()> {
+        let runs = self.take_held()?;
+        let merged = self.merge_to_file(runs)?;
+        self.spilled.push(merged);
+        Ok(())
+    }
+
+    /// Merges adjacent spilled runs, until the memory suffices to merge all that remain.
+    fn reduce_spilled(&mut self) -> io::Result<()> {
+        let runs_max = (self.sizes.held_bytes / self.merge_bytes(1).max(1)).max(MERGED_RUNS_MIN);
+        let mut first = 0;
+        while self.spilled.len() > runs_max {
+            let count = runs_max.min(self.spilled.len() - runs_max + 1);
+            if first + count > self.spilled.len() {
+                first = 0;
+            }
+            let runs = self.spilled.drain(first..first + count).collect();
+            let merged = self.merge_to_file(runs)?;
+            self.spilled.insert(first, merged);
+            first += 1;
+        }
+        Ok(())
+    }
+
+    fn merge_to_file(&mut self, runs: Vec<RunPages>) -> io::Result<RunPages> {
+        let start = self.file_bytes();
+        self.merge(runs, &mut Self::write)?;
+        Ok(RunPages::Spilled(start..self.file_bytes()))
+    }
+
+    /// Passes the first `limit` rows of `runs` to `emit` in sort order. No task may be running.
+    fn merge(
+        &mut self,
+        runs: Vec<RunPages>,
+        emit: &mut dyn FnMut(&mut Self, MemoryRun) -> io::Result<()>,
+    ) -> io::Result<()> {
         let SortSizes { run_bytes, page_bytes, .. } = self.sizes;
-        let mut merge = RunMerge::new(self.held.drain(..).map(MemoryRun::into_pages).collect(), None, self.limit)?;
-        while let Some(parts) = merge.next_range(usize::MAX, run_bytes)? {
+        let mut merge = RunMerge::new(runs, &mut self.file, self.limit)?;
+        while let Some(parts) = merge.next_range(usize::MAX, run_bytes, &mut self.file)? {
             if let Some(range) = self.sorting.push(Box::new(move || MemoryRun::new(&parts, usize::MAX, page_bytes)))? {
                 emit(self, range)?;
             }
@@ -197,13 +257,17 @@ impl ExternalSort {
         Ok(())
     }
 
-    fn spill(&mut self, run: MemoryRun, pages: &mut Vec<RunPage>) -> io::Result<()> {
+    fn file_bytes(&self) -> u64 {
+        self.file.as_ref().map_or(0, SortFile::bytes)
+    }
+
+    fn write(&mut self, run: MemoryRun) -> io::Result<()> {
         for page in run.pages {
             let file = match &mut self.file {
                 Some(file) => file,
                 none => none.insert(SortFile::new(&page, &mut *self.space)?),
             };
-            pages.push(RunPage::Spilled(file.write(page, &mut *self.space)?));
+            file.write(page, &mut *self.space)?;
         }
         Ok(())
     }
@@ -227,6 +291,16 @@ mod tests {
         sort.push(Box::new(|| Ok(vec![rows])))
     }
 
+    fn sorted_values(sort: ExternalSort) -> Vec<u32> {
+        let mut values = Vec::new();
+        let mut collect = |parts: Vec<SortRows>| {
+            values.extend(SortRows::sorted_columns(&parts)?[0].as_primitive::<UInt32Type>().values());
+            Ok(())
+        };
+        sort.finish(700, &mut collect).unwrap();
+        values
+    }
+
     #[test]
     fn external_sort_matches_a_stable_sort_for_any_memory_budget() {
         for (count, key_bytes) in [(0, 2), (1, 2), (10_000, 2), (10_000, 16), (10_000, 17), (10_000, 40), (30_000, 2)] {
@@ -240,7 +314,7 @@ mod tests {
             {
                 let mut sort = ExternalSort::new(limit, Box::new(ClientSpace::fixed(memory_bytes, 3)));
                 numbers.chunks(150).for_each(|run| push(&mut sort, run, key).unwrap());
-                assert_eq!(sort.spilled.is_empty(), count <= 1 || limit <= 1 || memory_bytes == usize::MAX);
+                assert_eq!(sort.spilled.is_empty(), count <= 1 || limit == 0 || memory_bytes == usize::MAX);
                 let mut values = Vec::<u32>::new();
                 let mut collect = |parts: Vec<SortRows>| {
                     let unit = values.len() / 700;
@@ -252,6 +326,21 @@ mod tests {
                 let expected = expected.iter().take(limit);
                 assert!(values.iter().eq(expected), "{count} keys of {key_bytes} bytes, {limit}, {memory_bytes}");
             }
+        }
+    }
+
+    #[test]
+    fn too_many_spilled_runs_are_merged_in_stable_passes() {
+        let key = |n: &u32| vec![(n * 7919 % 101) as u8];
+        for runs in [MERGED_RUNS_MIN + 1, 40, MERGED_RUNS_MIN.pow(2) + 20] {
+            let mut numbers = Vec::from_iter(0..5 * runs as u32);
+            let mut sort = ExternalSort::new(usize::MAX, Box::new(ClientSpace::fixed(0, 1)));
+            numbers.chunks(5).for_each(|run| push(&mut sort, run, key).unwrap());
+            assert_eq!(sort.spilled.len(), runs);
+            sort.reduce_spilled().unwrap();
+            assert_eq!(sort.spilled.len(), MERGED_RUNS_MIN);
+            numbers.sort_by_cached_key(key);
+            assert_eq!(sorted_values(sort), numbers);
         }
     }
 
@@ -284,7 +373,7 @@ mod tests {
             }
         }
         let mut sort = ExternalSort::new(usize::MAX, Box::new(NoSpace));
-        assert_eq!(push(&mut sort, &[1], |_| b"key".into()).unwrap_err().to_string(), "448 bytes");
+        assert_eq!(push(&mut sort, &[1], |_| b"key".into()).unwrap_err().to_string(), "456 bytes");
     }
 
     #[test]
@@ -294,13 +383,7 @@ mod tests {
             push(&mut sort, run, |n| vec![u8::from(*n != 40_000)]).unwrap();
         }
         assert_eq!(sort.held_rows(), 11);
-        let mut values = Vec::<u32>::new();
-        let mut collect = |parts: Vec<SortRows>| {
-            values.extend(SortRows::sorted_columns(&parts)?[0].as_primitive::<UInt32Type>().values());
-            Ok(())
-        };
-        sort.finish(700, &mut collect).unwrap();
-        assert_eq!(values, [40_000, 0, 1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(sorted_values(sort), [40_000, 0, 1, 2, 3, 4, 5, 6, 7, 8]);
     }
 
     #[test]

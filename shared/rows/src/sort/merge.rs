@@ -7,14 +7,25 @@
 use super::rows::{SortRows, shortest_start};
 use super::spill::SortFile;
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::BinaryHeap;
 use std::io;
 use std::ops::Range;
 
-/// Consecutive rows of a sorted run. A page is never empty.
-pub(super) enum RunPage {
-    Held(SortRows),
+/// The remaining pages of a sorted run. A page has at least one row.
+pub(super) enum RunPages {
+    Held(std::vec::IntoIter<SortRows>),
+    /// A range of bytes in the [`SortFile`].
     Spilled(Range<u64>),
+}
+
+impl RunPages {
+    fn next(&mut self, file: &mut Option<SortFile>) -> io::Result<Option<SortRows>> {
+        match self {
+            Self::Held(pages) => Ok(pages.next()),
+            Self::Spilled(bytes) if bytes.is_empty() => Ok(None),
+            Self::Spilled(bytes) => file.as_mut().ok_or(io::ErrorKind::NotFound)?.read(bytes).map(Some),
+        }
+    }
 }
 
 struct RunCursor {
@@ -24,7 +35,7 @@ struct RunCursor {
     taken: Range<usize>,
     /// The rows of earlier pages that belong to the current range.
     parts: Vec<SortRows>,
-    later: VecDeque<RunPage>,
+    later: RunPages,
 }
 
 impl RunCursor {
@@ -48,11 +59,7 @@ impl RunCursor {
         }
         self.end_part();
         self.taken = 0..0;
-        self.page = match self.later.pop_front() {
-            Some(RunPage::Held(page)) => Some(page),
-            Some(RunPage::Spilled(location)) => Some(file.as_mut().ok_or(io::ErrorKind::NotFound)?.read(location)?),
-            None => None,
-        };
+        self.page = self.later.next(file)?;
         Ok(())
     }
 }
@@ -60,23 +67,27 @@ impl RunCursor {
 /// A merge of sorted runs. Of two equal keys, that of the earlier run comes first.
 pub(super) struct RunMerge {
     runs: Vec<RunCursor>,
-    file: Option<SortFile>,
     rows_left: usize,
 }
 
 impl RunMerge {
     /// Starts a merge of the first `limit` rows. `file` has the spilled pages.
-    pub(super) fn new(runs: Vec<Vec<RunPage>>, mut file: Option<SortFile>, limit: usize) -> io::Result<Self> {
-        let open = |pages: Vec<RunPage>| {
-            let mut run = RunCursor { page: None, taken: 0..0, parts: Vec::new(), later: pages.into() };
-            run.advance(0, &mut file).map(|()| run)
+    pub(super) fn new(runs: Vec<RunPages>, file: &mut Option<SortFile>, limit: usize) -> io::Result<Self> {
+        let open = |later| {
+            let mut run = RunCursor { page: None, taken: 0..0, parts: Vec::new(), later };
+            run.advance(0, file).map(|()| run)
         };
-        Ok(Self { runs: runs.into_iter().map(open).collect::<io::Result<_>>()?, file, rows_left: limit })
+        Ok(Self { runs: runs.into_iter().map(open).collect::<io::Result<_>>()?, rows_left: limit })
     }
 
     /// Returns parts of the runs that together hold the next `rows` rows, or `None` at the end. The range ends early
     /// once it has `bytes_max`, which it exceeds by at most a page of each run.
-    pub(super) fn next_range(&mut self, rows: usize, bytes_max: usize) -> io::Result<Option<Vec<SortRows>>> {
+    pub(super) fn next_range(
+        &mut self,
+        rows: usize,
+        bytes_max: usize,
+        file: &mut Option<SortFile>,
+    ) -> io::Result<Option<Vec<SortRows>>> {
         let (mut wanted, mut bytes) = (rows.min(self.rows_left), 0);
         let mut greatest = (Vec::new(), 0);
         while wanted > 0 && bytes < bytes_max {
@@ -93,7 +104,7 @@ impl RunMerge {
             {
                 wanted -= rows.len();
                 bytes += page.bytes(rows.clone());
-                self.runs[index].advance(rows.end, &mut self.file)?;
+                self.runs[index].advance(rows.end, file)?;
                 offers.extend(entry(index, &self.runs[index]));
                 greatest = greatest.max((key, index));
             }

@@ -10,6 +10,10 @@ use std::sync::Arc;
 const PROGRAM_BYTES: u64 = 48 << 20;
 /// A client's sort has this much memory even if none is left.
 const SORT_BYTES_MIN: u64 = 8 << 20;
+/// The memory for the output encoder, and for the allocator's free lists, if a client has enough.
+const OVERHEAD_BYTES: u64 = 128 << 20;
+/// Fragmentation takes up to `1 / FRAGMENTED_PART` of the memory, because runs are allocated between temporary buffers.
+const FRAGMENTED_PART: u64 = 5;
 
 /// Provides the memory budget, the threads and the spill file for an external sort.
 pub trait SortSpace: Send {
@@ -91,9 +95,8 @@ impl SortSpace for ClientSpace {
             ClientMemory::Own(bytes) => *bytes,
             ClientMemory::Shared { bytes, worker } => {
                 let left = bytes.saturating_sub(worker.as_ref().map_or(0, |budget| budget.used()));
-                // Sort in half of the remaining memory. The other half is for the output encoder, and for freed memory
-                // that the allocator keeps.
-                (left / 2).max(SORT_BYTES_MIN).try_into().unwrap_or(usize::MAX)
+                let overhead = (OVERHEAD_BYTES + left / FRAGMENTED_PART).min(left / 2);
+                (left - overhead).max(SORT_BYTES_MIN).try_into().unwrap_or(usize::MAX)
             }
         }
     }

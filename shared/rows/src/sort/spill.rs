@@ -1,4 +1,5 @@
-//! The temporary file of a sort, which holds pages of sorted runs as Arrow IPC messages.
+//! The temporary file of a sort, which holds pages of sorted runs as Arrow IPC messages, each after its length. The
+//! pages of a run are adjacent, so a range of bytes locates a run of any size.
 
 use super::rows::SortRows;
 use super::space::SortSpace;
@@ -14,9 +15,12 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
+const LENGTH_BYTES: usize = size_of::<u64>();
+
 pub(super) struct SortFile {
     file: File,
     bytes: u64,
+    pages: u64,
     types: SchemaRef,
     writer: StreamWriter<Vec<u8>>,
     decoder: StreamDecoder,
@@ -30,25 +34,41 @@ impl SortFile {
         let mut writer = StreamWriter::try_new(Vec::new(), &types).map_err(io::Error::other)?;
         let mut decoder = StreamDecoder::new();
         decoder.decode(&mut std::mem::take(writer.get_mut()).into()).map_err(io::Error::other)?;
-        Ok(Self { file: space.create_file()?, bytes: 0, types, writer, decoder })
+        Ok(Self { file: space.create_file()?, bytes: 0, pages: 0, types, writer, decoder })
     }
 
-    /// Appends a page, and returns its location.
-    pub(super) fn write(&mut self, page: SortRows, space: &mut dyn SortSpace) -> io::Result<Range<u64>> {
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn mean_page_bytes(&self) -> usize {
+        (self.bytes / self.pages.max(1)) as usize
+    }
+
+    /// Appends a page.
+    pub(super) fn write(&mut self, page: SortRows, space: &mut dyn SortSpace) -> io::Result<()> {
         let columns = page.columns.into_iter().chain(once(Arc::new(page.keys) as ArrayRef)).collect();
         let batch = RecordBatch::try_new(Arc::clone(&self.types), columns);
-        self.writer.get_mut().clear();
+        self.writer.get_mut().resize(LENGTH_BYTES, 0);
         batch.and_then(|batch| self.writer.write(&batch)).map_err(io::Error::other)?;
-        let (start, encoded) = (self.bytes, self.writer.get_ref());
+        let encoded = self.writer.get_mut();
+        let length = (encoded.len() - LENGTH_BYTES) as u64;
+        encoded[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
         space.reserve(encoded.len() as u64)?;
-        self.file.write_all_at(encoded, start)?;
+        self.file.write_all_at(encoded, self.bytes)?;
         self.bytes += encoded.len() as u64;
-        Ok(start..self.bytes)
+        self.pages += 1;
+        Ok(())
     }
 
-    pub(super) fn read(&mut self, location: Range<u64>) -> io::Result<SortRows> {
-        let mut bytes = vec![0_u8; (location.end - location.start) as usize];
-        self.file.read_exact_at(&mut bytes, location.start)?;
+    /// Reads the first page of `run`, and removes it from that range.
+    pub(super) fn read(&mut self, run: &mut Range<u64>) -> io::Result<SortRows> {
+        let (mut length, start) = ([0; LENGTH_BYTES], run.start + LENGTH_BYTES as u64);
+        self.file.read_exact_at(&mut length, run.start)?;
+        let end = start.checked_add(u64::from_le_bytes(length)).filter(|end| *end <= run.end);
+        run.start = end.ok_or(io::ErrorKind::InvalidData)?;
+        let mut bytes = vec![0_u8; (run.start - start) as usize];
+        self.file.read_exact_at(&mut bytes, start)?;
         let batch = self.decoder.decode(&mut bytes.into()).map_err(io::Error::other)?;
         let columns = batch.as_ref().and_then(|batch| batch.columns().split_last());
         let (keys, columns) = columns.ok_or(io::ErrorKind::UnexpectedEof)?;
