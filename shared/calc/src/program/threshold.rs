@@ -22,18 +22,50 @@ use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_table::render::OutputColumns;
 use std::cmp::Ordering;
+use std::ops::Range;
 
 /// The largest limit for which shards keep a threshold.
 pub const THRESHOLD_ROWS_MAX: u64 = 100_000;
-/// The memory limit for `Threshold::best`. A block whose keys would exceed it does not tighten the threshold.
+/// The memory limit for [`BestKeys`]. A block whose keys would exceed it does not tighten the threshold.
 const BEST_BYTES_MAX: u64 = 16 << 20;
-/// The memory overhead of a [`RankedKey`] in bytes, not counting the encoded key.
+/// The bytes that are charged for each of the [`BestKeys`], apart from the encoded key.
 const KEY_BYTES: u64 = 64;
 /// Encoding this many keys of a block costs less than comparing them with the threshold column by column.
 const ENCODED_ROWS_MAX: usize = 64;
 
-/// An encoded sort key, and the [rank](ranks) of its first column.
-type RankedKey = (Box<[u8]>, f64);
+/// The [rank](ranks) of a sort key's first column, and the encoded key. Pairs compare as their keys do, and the ranks
+/// decide most comparisons.
+type RankedKey<'k> = (f64, &'k [u8]);
+
+/// The smallest keys so far, and any larger keys that have not been trimmed yet.
+#[derive(Default)]
+struct BestKeys {
+    /// The rank of each key, and its location in `bytes`.
+    entries: Vec<(f64, Range<usize>)>,
+    bytes: Vec<u8>,
+}
+
+impl BestKeys {
+    fn push(&mut self, (rank, key): RankedKey<'_>) {
+        self.entries.push((rank, self.bytes.len()..self.bytes.len() + key.len()));
+        self.bytes.extend_from_slice(key);
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        KEY_BYTES * self.entries.len() as u64 + self.bytes.len() as u64
+    }
+
+    /// Keeps only the `count` smallest keys, and returns the greatest of them.
+    fn trim(&mut self, count: usize) -> RankedKey<'_> {
+        let Self { mut entries, bytes } = std::mem::take(self);
+        let key = |(rank, span): &(f64, Range<usize>)| (*rank, &bytes[span.clone()]);
+        entries.select_nth_unstable_by(count - 1, |a, b| key(a).partial_cmp(&key(b)).expect("no rank is NaN"));
+        *self = Self { entries: Vec::with_capacity(entries.len()), bytes: Vec::with_capacity(bytes.len()) };
+        entries[..count].iter().for_each(|entry| self.push(key(entry)));
+        let (rank, span) = self.entries[count - 1].clone();
+        (rank, &self.bytes[span])
+    }
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct KeySource {
@@ -68,10 +100,9 @@ pub(super) struct Threshold<'a> {
     keys: Vec<KeySource>,
     encoder: KeyEncoder,
     limit: usize,
-    /// The `limit` smallest keys so far, and any larger keys that have not been trimmed yet.
-    best: Vec<RankedKey>,
+    best: BestKeys,
     /// The current threshold. A later row is kept only if its key is smaller.
-    bound: Option<RankedKey>,
+    bound: Option<(f64, Box<[u8]>)>,
     /// No row with a greater rank is within the limit.
     cutoff: f64,
     search: Option<CutoffSearch<'a>>,
@@ -126,7 +157,7 @@ impl<'a> Threshold<'a> {
             keys,
             encoder,
             limit,
-            best: Vec::new(),
+            best: BestKeys::default(),
             bound: None,
             cutoff: f64::INFINITY,
             search,
@@ -168,7 +199,7 @@ impl<'a> Threshold<'a> {
 
     /// Returns the greatest rank that may be within the limit.
     fn rank_max(&self) -> f64 {
-        self.bound.as_ref().map_or(self.cutoff, |(_, rank)| rank.min(self.cutoff))
+        self.bound.as_ref().map_or(self.cutoff, |(rank, _)| rank.min(self.cutoff))
     }
 
     /// Returns whether the statistics of the first key show that the last block has no candidate. Nulls rank last.
@@ -209,20 +240,22 @@ impl<'a> Threshold<'a> {
         let columns = columns.into_iter().map(Ok).chain(unread.iter().map(read));
         let columns = columns.map(|all| take(&all?, &rows, None).map_err(failed)).collect::<Result<Vec<_>, _>>()?;
         let keys = self.encoder.encode(&columns).map_err(failed)?;
-        let mut passing = Vec::from_iter(rows.values().iter().copied().zip(keys.iter().map(|key| key.data())));
-        passing.retain(|(_, key)| self.bound.as_ref().is_none_or(|(bound, _)| *key < &**bound));
-        let bytes = passing.iter().map(|(_, key)| KEY_BYTES + key.len() as u64).sum();
+        let ranked = rows.values().iter().zip(&keys).map(|(row, key)| (*row, (ranks[*row as usize], key.data())));
+        let mut passing: Vec<(u32, RankedKey<'_>)> = ranked.collect();
+        if let Some((rank, bound)) = &self.bound {
+            passing.retain(|(_, key)| *key < (*rank, bound));
+        }
+        let bytes = passing.iter().map(|(_, (_, key))| KEY_BYTES + key.len() as u64).sum();
         if self.charge.bytes() + bytes <= BEST_BYTES_MAX {
             self.memory.grow(&mut self.charge, bytes)?;
-            self.best.extend(passing.iter().map(|(row, key)| (Box::from(*key), ranks[*row as usize])));
+            passing.iter().for_each(|(_, key)| self.best.push(*key));
         }
         // Trim `best` only once it exceeds the limit by a quarter, so that selection costs amortised O(1) per key.
-        if self.best.len() > self.limit + self.limit / 4 {
-            let (_, bound, _) = self.best.select_nth_unstable_by(self.limit - 1, |a, b| a.0.cmp(&b.0));
-            passing.retain(|(_, key)| *key <= &*bound.0);
-            self.bound = Some(bound.clone());
-            self.best.truncate(self.limit);
-            self.charge.shrink_to(self.best.iter().map(|(key, _)| KEY_BYTES + key.len() as u64).sum());
+        if self.best.entries.len() > self.limit + self.limit / 4 {
+            let (rank, bound) = self.best.trim(self.limit);
+            passing.retain(|(_, key)| *key <= (rank, bound));
+            self.bound = Some((rank, bound.into()));
+            self.charge.shrink_to(self.best.memory_bytes());
         }
         Ok(passing.into_iter().map(|(row, _)| row).collect())
     }
@@ -250,7 +283,7 @@ impl<'a> Threshold<'a> {
         if rows.len() <= ENCODED_ROWS_MAX || !self.keys.iter().all(is_flat) {
             return Ok(rows);
         }
-        let Some((bound, _)) = &self.bound else { return Ok(rows) };
+        let Some((_, bound)) = &self.bound else { return Ok(rows) };
         let mut preceding = Vec::new();
         for (index, bound) in self.encoder.decode(bound).map_err(failed)?.iter().enumerate() {
             if index == columns.len() {
