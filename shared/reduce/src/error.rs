@@ -76,7 +76,7 @@ pub enum ReduceError {
     #[error("the {0} mixes decimals and floats; write dec(..) or float(..) around the formula")]
     DecimalsAndFloats(&'static str),
     /// The job has more groups than its limit allows.
-    #[error("there are more than {0} groups (limits.formula.groups_max); group by something that has fewer values")]
+    #[error("there are more than {0} groups (limits.formula.groups_max); raise it, or use keys with fewer values")]
     TooManyGroups(u64),
     /// The results cannot be written in the job's output format.
     #[error("write the groups: {0}")]

@@ -234,7 +234,7 @@ codes! {
         BadReduction, "bad_reduction", Usage, "A reduction is malformed or has invalid arguments.", "Correct the reduction.";
         NoReductions, "no_reductions", Usage, "`exact` is set without a reduction.", "Add a reduction, or remove `exact`.";
         NeverExact, "never_exact", Usage, "The reduction cannot be computed exactly.", "Remove `exact`.";
-        TooManyGroups, "too_many_groups", TooLarge, "The job exceeds `limits.formula.groups_max`.", "Group by a key with fewer values.";
+        TooManyGroups, "too_many_groups", TooLarge, "The job exceeds `limits.formula.groups_max`.", "Raise the limit, or use keys with fewer values.";
         UnknownReduction, "unknown_reduction", Usage, "There is no such reduction.", "See docs/REDUCTIONS.md.";
         RepeatedReduction, "repeated_reduction", Usage, "A reduction is requested twice.", "Remove one.";
         SharedPathsOff, "shared_paths_off", Forbidden, "The table is outside the namespace's shared directories.", "Omit `--shared`, or add the directory to `cluster.shared_paths`.";
