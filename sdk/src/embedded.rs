@@ -173,7 +173,7 @@ fn worker_args(worker: &WorkerConfig, limits: &LimitsConfig, storage: SharedStor
         embedded: true,
         retirement: Retirement::default(),
         memory_bytes_max,
-        memory_growth: BudgetGrowth { slots, bytes_max: worker.wide_table_bytes_max() },
+        memory_growth: BudgetGrowth { slots, bytes_max: worker.grown_memory_bytes_max() },
         storage,
         exchange: RunExchange::embedded(RunStore::new(worker, memory_bytes_max, false)),
         cache: ShardCache::from_config(worker),

@@ -198,6 +198,18 @@ fn default_memory_of_an_embedded_job_grows_for_a_wide_table() {
 }
 
 #[test]
+fn default_memory_of_an_embedded_job_grows_for_a_window_partition() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (path, note) = (dir.path().join("in.csv"), "a".repeat(2_000));
+    let rows = Vec::from_iter((0..1_000).map(|row| format!("{},{note}\n", row * 7_919 % 1_009))).concat();
+    std::fs::write(&path, "k,note\n".to_owned() + &rows.repeat(80)).expect("written");
+    let args = ["map", "len(lag(note))", text(&path), "--order-by", "k", "--reduce", "sum", "-O", "plain"];
+    assert_eq!(embedded("1", &args).1.ok(), format!("{}\n", 79_999 * 2_000));
+    let limited = crate::support::quipu().args(args).env("QUIPU_WORKER__MEMORY_BYTES_MAX", "268435456").output();
+    assert_eq!(limited.expect("runs").status.code(), Some(65));
+}
+
+#[test]
 fn huge_pages_respect_memory_limit() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = pages(dir.path(), 8, 14_000_000);

@@ -192,6 +192,7 @@ fn try_scan(reader: RunReader<'_>, level: u8) -> Result<Result<ProgramOutput, Ov
         reader.task.control.check().map_err(|reason| ScanStop::Attempt(RunError::from(reason).into()))?;
         run.write(values).map_err(ScanStop::Attempt)?;
         drop(charge.take());
+        reader.memory.fit_large(bytes);
         charge = Some(reader.memory.charge(bytes).map_err(ScanStop::Memory)?);
         Ok(())
     });

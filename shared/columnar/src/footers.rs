@@ -19,6 +19,7 @@ use parquet::file::statistics::Statistics;
 use parquet::schema::types::{SchemaDescPtr, SchemaDescriptor};
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
+use quipu_kernel::memory::EXPANSION_MAX;
 use quipu_pages::{ChunkFacts, RowGroups, ThriftError, check_footer, decode_footer};
 use quipu_spec::job::TableFormat;
 use quipu_table_base::TableError;
@@ -265,9 +266,10 @@ fn check_size(file: &RowGroups, leaves: &SchemaDescriptor, data_end: u64) -> Res
                 return Err(bad(format!("column {:?} is compressed with LZO, which is not read", name())));
             }
             let nested = leaf.max_rep_level() > 0;
-            if nested && chunk.values > NESTED_VALUES_MAX {
+            let values_max = NESTED_VALUES_MAX.max(chunk.len.saturating_mul(EXPANSION_MAX));
+            if nested && u64::try_from(chunk.values).is_ok_and(|values| values > values_max) {
                 let values = chunk.values;
-                return Err(bad(format!("column {:?} has {values} values, over {NESTED_VALUES_MAX}", name())));
+                return Err(bad(format!("column {:?} has {values} values, over {values_max}", name())));
             }
             if !nested && chunk.values != *group_rows {
                 return Err(bad(format!("column {:?} has {} values", name(), chunk.values)));

@@ -198,23 +198,31 @@ impl IpcRows {
         }
         let block = file.batches.get(number).ok_or_else(|| bad("there is no such record batch"))?;
         let offset = block.offset().cast_unsigned();
+        let read = || self.cached(offset).map_or_else(|| self.decode(number, block), Ok);
+        // Concurrent shards wait for the first, because a batch may be most of the file.
+        let (batch, charge) = self.cached(offset).map_or_else(|| self.kept.after_first_reader(offset, read), Ok)?;
+        self.batch_charges.push(charge);
+        Ok(batch)
+    }
+
+    fn cached(&self, offset: u64) -> Option<(RecordBatch, Arc<Charge>)> {
+        let Decoded::Batch(batch, charge) = self.kept.get(offset)? else { return None };
         // Another reader may have cached other columns. Fields are compared by address, because names may repeat.
-        let fields = self.columns.iter().map(|column| Arc::as_ptr(&file.stored.fields()[*column]));
-        if let Some(Decoded::Batch(batch, charge)) = self.kept.get(offset)
-            && batch.schema_ref().fields().iter().map(Arc::as_ptr).eq(fields)
-        {
-            self.batch_charges.push(charge);
-            return Ok(batch);
-        }
+        let fields = self.columns.iter().map(|column| Arc::as_ptr(&self.file.stored.fields()[*column]));
+        batch.schema_ref().fields().iter().map(Arc::as_ptr).eq(fields).then_some((batch, charge))
+    }
+
+    fn decode(&self, number: usize, block: &Block) -> Result<(RecordBatch, Arc<Charge>), TableError> {
+        let file = &*self.file;
         let values = self.dictionaries.iter().map(|own| (own.id, Arc::clone(&own.values))).collect();
         let (batch, charge) = read_columns(&file.source, block, (&file.stored, &self.columns), &values, &self.memory)?;
-        if batch.num_rows() as u64 != file.starts[number + 1] - file.starts[number] {
+        let rows = file.starts[number]..file.starts[number + 1];
+        if batch.num_rows() as u64 != rows.end - rows.start {
             return Err(bad("a record batch has other rows than its header says"));
         }
         let charge = Arc::new(charge);
-        self.kept.keep(offset, Decoded::Batch(batch.clone(), Arc::clone(&charge)));
-        self.batch_charges.push(charge);
-        Ok(batch)
+        self.kept.keep(block.offset().cast_unsigned(), rows, Decoded::Batch(batch.clone(), Arc::clone(&charge)));
+        Ok((batch, charge))
     }
 
     /// Returns a slice of `batch` in which the keys of dictionaries are replaced by their values.

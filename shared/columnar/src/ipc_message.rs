@@ -32,6 +32,7 @@ pub(super) fn read_columns(
     let (head, spans) =
         guarded(FORMAT, || project(&head_of(source, block)?, block.bodyLength().cast_unsigned(), types, columns))?;
     let body_bytes = total_bytes(&spans);
+    memory.fit_large(body_bytes);
     memory.grow(&mut charge, body_bytes)?;
     let body = read_spans(source, block.offset().cast_unsigned() + head_bytes, &spans);
     let body = body.map_err(|error| invalid(FORMAT, error))?;
@@ -39,8 +40,9 @@ pub(super) fn read_columns(
     // Measure the message that the decoder gets. In a hostile header, the rewritten bytes may overlap other fields.
     let read =
         Source::Parts { parts: vec![(0, head.clone()), (head_bytes, body.clone())], len: head_bytes + body_bytes };
-    memory
-        .grow(&mut charge, unpacked_bytes(&read, &Block::new(0, block.metaDataLength(), body_bytes.cast_signed()))?)?;
+    let unpacked = unpacked_bytes(&read, &Block::new(0, block.metaDataLength(), body_bytes.cast_signed()))?;
+    memory.fit_decoded(body_bytes, unpacked);
+    memory.grow(&mut charge, unpacked)?;
     let batch = guarded(FORMAT, || {
         let (batch, version) = batch_of(&head)?;
         let projection = (columns.len() < types.fields().len()).then_some(columns);

@@ -82,9 +82,9 @@ const NESTED_VALUES_AT_ONCE: u64 = 1024 * 1024;
 pub const ROW_BYTES_AT_ONCE: u64 = 8 * 1024 * 1024;
 /// Maximum size of an Arrow IPC record batch, and of all dictionaries of a file, because each is decoded as a whole.
 const BATCH_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// Maximum number of values in one chunk of a nested column. The row count is no limit on the values, because one row
-/// may hold any number of them.
-const NESTED_VALUES_MAX: i64 = 64 * 1024 * 1024;
+/// Maximum number of values in one chunk of a nested column, unless its stored size accounts for more. The row count is
+/// no limit on the values, because one row may hold any number of them.
+const NESTED_VALUES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Returns how many rows each part of a split block gets: the largest power of two that exceeds neither `rows` nor a
 /// block. A power of two ensures that no part crosses a block boundary.

@@ -65,12 +65,14 @@ impl ParquetRows {
     ) -> Result<Self, TableError> {
         let metadata = file.metadata()?;
         let (mut groups, mut spans, mut selectors) = (Vec::new(), VecDeque::new(), Vec::new());
+        let mut group_rows = Vec::new();
         for number in file.groups_of(rows) {
             let (group, start) = (metadata.row_group(number), file.rows_of_group(number).start);
             let own = rows.start.max(start)..file.rows_of_group(number).end.min(rows.end);
             let own_spans = spans_of(&own, excluded);
             if own_spans.iter().any(|span| span.is_read) {
                 groups.push(group.clone());
+                group_rows.push(file.rows_of_group(number));
                 selectors.push(RowSelector::skip((own.start - start) as usize));
                 let selector = |span: &RowSpan| RowSelector { row_count: span.rows as usize, skip: !span.is_read };
                 selectors.extend(own_spans.iter().map(selector));
@@ -94,6 +96,7 @@ impl ParquetRows {
         let window: Arc<dyn FileReader> = Arc::new(GroupWindow {
             source: file.shared_source(),
             metadata: ParquetMetaDataBuilder::new(footer).set_row_groups(groups).build(),
+            group_rows,
             charges: Arc::clone(&charges),
         });
         // Decode text and bytes as views into their pages, which avoids a copy.
@@ -197,6 +200,8 @@ fn rows_at_once(groups: &[RowGroupMetaData], leaves: &[usize]) -> u64 {
 struct GroupWindow {
     source: SharedSource,
     metadata: ParquetMetaData,
+    /// The rows of each row group within the real file.
+    group_rows: Vec<Range<u64>>,
     charges: Arc<PageCharges>,
 }
 
@@ -211,8 +216,9 @@ impl FileReader for GroupWindow {
 
     fn get_row_group(&self, group: usize) -> ParquetResult<Box<dyn RowGroupReader + '_>> {
         let is_outer = group == 0 || group + 1 == self.num_row_groups();
+        let shared_rows = if is_outer { self.group_rows.get(group).cloned() } else { None };
         let group = self.metadata.row_groups().get(group).ok_or_else(|| general("there is no such row group"))?;
-        Ok(Box::new(Group { window: self, group, is_outer }))
+        Ok(Box::new(Group { window: self, group, shared_rows }))
     }
 
     fn get_row_iter(&self, _projection: Option<SchemaType>) -> ParquetResult<RowIter<'_>> {
@@ -224,8 +230,8 @@ impl FileReader for GroupWindow {
 struct Group<'a> {
     window: &'a GroupWindow,
     group: &'a RowGroupMetaData,
-    /// Whether this is the first or last row group of its [`GroupWindow`].
-    is_outer: bool,
+    /// The group's rows within the real file, if it is the first or the last of its [`GroupWindow`].
+    shared_rows: Option<Range<u64>>,
 }
 
 impl RowGroupReader for Group<'_> {
@@ -243,7 +249,7 @@ impl RowGroupReader for Group<'_> {
             &self.window.source,
             &chunk.into(),
             chunk.column_descr(),
-            self.is_outer,
+            self.shared_rows.clone(),
             Arc::clone(&self.window.charges),
         )?;
         Ok(Box::new(pages))

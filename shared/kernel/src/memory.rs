@@ -17,6 +17,8 @@ const OUTPUTS_PERIOD: Duration = Duration::from_millis(10);
 
 /// The memory that one run may need for a column: a dictionary and a page of the usual 1 MiB, and their decoded values.
 const COLUMN_BYTES: u64 = 4 << 20;
+/// Data that expands by a greater factor when it is decoded is treated as a decompression bomb.
+pub const EXPANSION_MAX: u64 = 100;
 
 /// A cache whose memory stays charged to the budget between runs. The cache is emptied when a run needs the memory.
 pub trait KeptMemory: std::fmt::Debug + Send + Sync {
@@ -24,7 +26,8 @@ pub trait KeptMemory: std::fmt::Debug + Send + Sync {
     fn release(&self);
 }
 
-/// How far a budget grows for a table with many columns, or for wide groups. By default, it does not grow.
+/// How far a budget grows for a table with many columns, for wide groups, or for large allocations. By default, it does
+/// not grow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BudgetGrowth {
     /// The number of concurrent runs.
@@ -57,7 +60,7 @@ impl RunMemory {
         Self::growing(budget, BudgetGrowth::default())
     }
 
-    /// Like [`Self::new`], for a budget that [`Self::fit_columns`] and [`Self::fit_slots`] may raise.
+    /// Like [`Self::new`], for a budget that may be raised within `growth`.
     pub fn growing(budget: Arc<ByteBudget>, growth: BudgetGrowth) -> Arc<Self> {
         Arc::new(Self { initial_bytes: budget.max(), budget, growth, runs: RwLock::default(), kept: Mutex::default() })
     }
@@ -77,6 +80,22 @@ impl RunMemory {
             self.budget.raise_max(needed);
         }
         fits
+    }
+
+    /// Raises the budget, as far as it may grow, so that its initial size is still free after a charge of `bytes`. Does
+    /// nothing for the usual size of a page.
+    pub fn fit_large(&self, bytes: u64) {
+        if bytes > COLUMN_BYTES {
+            let needed = self.budget.used().saturating_add(bytes).saturating_add(self.initial_bytes);
+            self.budget.raise_max(needed.min(self.growth.bytes_max));
+        }
+    }
+
+    /// Like [`Self::fit_large`] for `decoded` bytes, unless they exceed `stored` bytes of a file by [`EXPANSION_MAX`].
+    pub fn fit_decoded(&self, stored: u64, decoded: u64) {
+        if decoded <= stored.saturating_mul(EXPANSION_MAX) {
+            self.fit_large(decoded);
+        }
     }
 
     /// Returns the budget.
@@ -187,6 +206,27 @@ mod tests {
         assert_eq!(memory.resize(&mut charge, 101).expect_err("full").wanted, 11);
         memory.resize(&mut charge, 10).expect("within the budget");
         assert_eq!(memory.budget().used(), 10);
+    }
+
+    #[test]
+    fn budget_grows_for_large_allocations_up_to_its_limit() {
+        const MIB: u64 = 1 << 20;
+        let growth = BudgetGrowth { slots: 2, bytes_max: 500 * MIB };
+        let memory = RunMemory::growing(ByteBudget::new("memory", 100 * MIB), growth);
+        let _used = memory.charge(90 * MIB).unwrap();
+        for (bytes, max) in [(MIB, 100 * MIB), (150 * MIB, 340 * MIB), (10 * MIB, 340 * MIB), (u64::MAX, 500 * MIB)] {
+            memory.fit_large(bytes);
+            assert_eq!(memory.budget().max(), max);
+        }
+    }
+
+    #[test]
+    fn budget_does_not_grow_for_a_decompression_bomb() {
+        let memory = RunMemory::growing(ByteBudget::new("memory", 100), BudgetGrowth { slots: 1, bytes_max: u64::MAX });
+        memory.fit_decoded(1_000_000, 100_000_001);
+        assert_eq!(memory.budget().max(), 100);
+        memory.fit_decoded(1_000_000, 100_000_000);
+        assert_eq!(memory.budget().max(), 100_000_100);
     }
 
     #[test]

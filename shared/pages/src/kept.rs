@@ -1,5 +1,7 @@
 //! A cache of a file's decoded pages and record batches. A shard often begins in the page or batch in which the
 //! previous shard ended, and a column that a shard both filters and outputs has two decoders.
+//!
+//! Shards begin in row order, so an entry is dropped once the scans of the file have passed its rows.
 
 use super::groups::ChunkFacts;
 use super::headers::PageFacts;
@@ -11,6 +13,7 @@ use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::KeptMemory;
 use std::any::Any;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -41,6 +44,60 @@ pub struct KeptPages {
     /// The reads in progress that other shards wait for, by the page's offset.
     pending: Mutex<Vec<(u64, Weak<OnceLock<()>>)>>,
     is_reversed: AtomicBool,
+    progress: Mutex<ScanProgress>,
+}
+
+/// The rows of a file that scans still need.
+#[derive(Debug, Default)]
+struct ScanProgress {
+    /// The remaining rows of each active scan.
+    active: Vec<Range<u64>>,
+    /// The first row that is left to later scans.
+    unassigned: u64,
+}
+
+impl ScanProgress {
+    fn needs(&self, rows: &Range<u64>) -> bool {
+        rows.end > self.unassigned || self.active.iter().any(|own| own.start < rows.end && rows.start < own.end)
+    }
+
+    fn remove(&mut self, rows: &Range<u64>) {
+        if let Some(at) = self.active.iter().position(|own| own == rows) {
+            self.active.swap_remove(at);
+        }
+    }
+}
+
+/// A scan's claim on the entries of a [`KeptPages`] that hold its remaining rows.
+#[derive(Debug)]
+pub struct ActiveScan {
+    kept: Arc<KeptPages>,
+    /// The rows that are being read, and all later rows of the scan.
+    rows: Range<u64>,
+    is_finished: bool,
+}
+
+impl ActiveScan {
+    /// Declares the rows that the scan reads next, and drops the entries that no scan needs any more.
+    pub fn advance(&mut self, next: &Range<u64>) {
+        let mut progress = self.kept.progress.lock();
+        progress.remove(&self.rows);
+        (self.rows.start, self.is_finished) = (next.start, next.end == self.rows.end);
+        progress.active.push(self.rows.clone());
+        self.kept.drop_passed(&progress);
+    }
+}
+
+impl Drop for ActiveScan {
+    fn drop(&mut self) {
+        let mut progress = self.kept.progress.lock();
+        progress.remove(&self.rows);
+        // A shard that ends early leaves its remaining rows to another.
+        if !self.is_finished {
+            progress.unassigned = progress.unassigned.min(self.rows.start);
+        }
+        self.kept.drop_passed(&progress);
+    }
 }
 
 #[derive(Debug)]
@@ -48,6 +105,8 @@ struct KeptPart {
     /// The offset in the file.
     offset: u64,
     part: Decoded,
+    /// The rows of the file that may need the entry.
+    rows: Range<u64>,
     /// The rows that no shard has claimed yet. The entry is dropped when this count reaches 0.
     rows_left: u64,
     /// What a decoder has derived from the page, and the next shard would otherwise derive again.
@@ -55,6 +114,19 @@ struct KeptPart {
 }
 
 impl KeptPages {
+    /// Registers a scan of these rows of the file.
+    pub fn begin_scan(self: &Arc<Self>, rows: Range<u64>) -> ActiveScan {
+        let mut progress = self.progress.lock();
+        // The previous value is ignored, because a job may pass over the file again.
+        progress.unassigned = progress.active.iter().map(|own| own.end).fold(rows.end, u64::max);
+        progress.active.push(rows.clone());
+        ActiveScan { kept: Arc::clone(self), rows, is_finished: false }
+    }
+
+    fn drop_passed(&self, progress: &ScanProgress) {
+        self.parts.lock().retain(|entry| progress.needs(&entry.rows));
+    }
+
     /// Returns whether the next scan of the file should decode its columns from last to first. Neighbouring shards
     /// often need the same pages at the same time. In opposite orders, each decompresses half and finds the rest here.
     pub fn next_is_reversed(&self) -> bool {
@@ -76,7 +148,7 @@ impl KeptPages {
 
     /// Calls `read`, after the first concurrent call for the same `offset` has ended. If that one fails, the others
     /// proceed in parallel. `read` must not wait for another shard.
-    pub(super) fn after_first_reader<T>(&self, offset: u64, read: impl Fn() -> T) -> T {
+    pub fn after_first_reader<T>(&self, offset: u64, read: impl Fn() -> T) -> T {
         let mut result = None;
         self.pending_read(offset).get_or_init(|| result = Some(read()));
         result.unwrap_or_else(read)
@@ -128,21 +200,21 @@ impl KeptPages {
         }
         let (page, charge) = read()?;
         if !self.parts.lock().iter().any(is_alike) {
-            self.keep(facts.offset, Decoded::Page(page.clone(), Arc::clone(&charge)));
+            self.keep(facts.offset, 0..u64::MAX, Decoded::Page(page.clone(), Arc::clone(&charge)));
         }
         Ok((page, charge))
     }
 
-    /// Caches a page or record batch, and evicts the oldest entry if the cache is full.
-    pub fn keep(&self, offset: u64, part: Decoded) {
-        self.keep_for(offset, part, u64::MAX);
+    /// Caches a page or record batch that serves `rows` of the file, and evicts the oldest entry if the cache is full.
+    pub fn keep(&self, offset: u64, rows: Range<u64>, part: Decoded) {
+        self.keep_for(offset, rows, part, u64::MAX);
     }
 
     /// Like [`Self::keep`], until other shards have [claimed](Self::claim) `rows_left` rows.
-    pub(super) fn keep_for(&self, offset: u64, part: Decoded, rows_left: u64) {
+    pub(super) fn keep_for(&self, offset: u64, rows: Range<u64>, part: Decoded, rows_left: u64) {
         let mut parts = self.parts.lock();
         parts.retain(|entry| entry.offset != offset);
-        parts.push_back(KeptPart { offset, part, rows_left, derived: None });
+        parts.push_back(KeptPart { offset, part, rows, rows_left, derived: None });
         if parts.len() > PARTS_KEPT_MAX {
             parts.pop_front();
         }

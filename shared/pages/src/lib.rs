@@ -33,7 +33,7 @@ pub use direct::{ChunkReader, DecodedCells, Storage};
 pub use encode::ChunkWriter;
 pub use groups::{ChunkFacts, RowGroups};
 pub use headers::{ChunkDamage, check_chunk};
-pub use kept::{Decoded, KeptPages};
+pub use kept::{ActiveScan, Decoded, KeptPages};
 pub use legacy::{decode_footer, without_bounds};
 pub use pages::{CheckedPages, small_chunks, value_bytes};
 pub use source::{SharedSource, Source, SourceRead};

@@ -105,13 +105,28 @@ pub fn value_bytes(column: &ColumnDescriptor) -> u64 {
     }
 }
 
+/// Returns the offset and the rows of each large data page of a flat column's chunk that begins at `first_row`.
+fn large_pages(pages: &VecDeque<PageFacts>, mut first_row: u64) -> Vec<(u64, Range<u64>)> {
+    let mut large = Vec::new();
+    for page in pages.iter().filter(|page| page.is_data) {
+        let rows = first_row..first_row.saturating_add(page.values.into());
+        first_row = rows.end;
+        if u64::from(page.uncompressed) >= KEPT_BYTES_MIN {
+            large.push((page.offset, rows));
+        }
+    }
+    large
+}
+
 /// The pages of a column chunk, decompressed and checked.
 pub struct CheckedPages {
     source: SharedSource,
     codec: Compression,
     physical_type: Type,
-    /// Whether another shard may read rows of the same row group.
-    is_shared: bool,
+    /// The rows of the row group within the file, if another shard may read some of them.
+    shared_rows: Option<Range<u64>>,
+    /// The offset and the rows of each large data page, if the row group is shared and the column is flat.
+    large_pages: Vec<(u64, Range<u64>)>,
     /// The pages that also serve another shard: each one's offset, this shard's rows in it, and the other rows.
     split: Vec<(u64, u64, u64)>,
     /// Whether so few rows are selected that another shard will hardly need the `split` pages.
@@ -141,24 +156,31 @@ pub struct CheckedPages {
 }
 
 impl CheckedPages {
-    /// Opens the pages of one column of a row group.
+    /// Opens the pages of one column of a row group. `shared_rows` are the group's rows within the file, if another
+    /// shard may read some of them.
     pub fn open(
         source: &SharedSource,
         chunk: &ChunkFacts,
         descriptor: &ColumnDescriptor,
-        is_shared: bool,
+        shared_rows: Option<Range<u64>>,
         charges: Arc<PageCharges>,
     ) -> Result<Self> {
+        let is_shared = shared_rows.is_some();
         let source = small_chunks(&source.0, &[*chunk], is_shared, &charges).unwrap_or_else(|| source.clone());
         let (ahead, ahead_charge) =
             if is_shared { walk_once(&source, chunk, &charges)? } else { walk(&source, chunk, &charges)? };
         let levels = [descriptor.max_rep_level(), descriptor.max_def_level()];
         let value_bytes = value_bytes(descriptor);
+        let large_pages = match (&shared_rows, levels) {
+            (Some(rows), [0, _]) => large_pages(&ahead, rows.start),
+            _ => Vec::new(),
+        };
         Ok(Self {
             source,
             codec: chunk.codec,
             physical_type: descriptor.physical_type(),
-            is_shared,
+            shared_rows,
+            large_pages,
             split: Vec::new(),
             is_sparse: false,
             levels,
@@ -313,21 +335,30 @@ impl CheckedPages {
         let is_large = bytes >= KEPT_BYTES_MIN || (!facts.is_data && self.has_large_dictionary);
         let is_worth_keeping = u64::from(facts.size) < bytes || (is_large && self.file().is_some());
         let other_rows = if self.is_sparse { 0 } else { other_rows };
-        let rows_left = if self.is_shared && is_large { u64::MAX } else { other_rows };
-        let is_kept = rows_left > 0 && is_worth_keeping;
+        let rows_left = if is_large { u64::MAX } else { other_rows };
+        let kept_rows = if rows_left > 0 && is_worth_keeping { self.rows_served_by(facts) } else { None };
         let read = || {
             if let Some(Decoded::Page(page, charge)) = kept.claim(facts.offset, own_rows) {
                 return Ok((page, charge));
             }
             let (page, charge) = self.read_from_source(facts)?;
             // A neighbour may have decoded and cached the same page meanwhile, and will not claim it.
-            if is_kept && kept.claim(facts.offset, own_rows).is_none() {
-                kept.keep_for(facts.offset, Decoded::Page(page.clone(), Arc::clone(&charge)), rows_left);
+            if let Some(rows) = kept_rows
+                && kept.claim(facts.offset, own_rows).is_none()
+            {
+                kept.keep_for(facts.offset, rows.clone(), Decoded::Page(page.clone(), Arc::clone(&charge)), rows_left);
             }
             Ok((page, charge))
         };
         // Waiting cannot deadlock, because a charge that does not fit fails at once.
-        if is_kept && bytes >= AWAITED_BYTES_MIN { kept.after_first_reader(facts.offset, read) } else { read() }
+        let is_awaited = kept_rows.is_some() && bytes >= AWAITED_BYTES_MIN;
+        if is_awaited { kept.after_first_reader(facts.offset, read) } else { read() }
+    }
+
+    /// Returns rows of the file that include all that need a page, if the row group is shared.
+    fn rows_served_by(&self, facts: PageFacts) -> Option<&Range<u64>> {
+        let large = self.large_pages.iter().find(|(offset, _)| *offset == facts.offset);
+        large.map(|(_, rows)| rows).or(self.shared_rows.as_ref())
     }
 
     /// Charges, reads, decompresses and checks a page.
@@ -335,8 +366,9 @@ impl CheckedPages {
         let charges = &self.charges;
         let bytes = u64::from(facts.uncompressed);
         let offsets = if facts.is_data { 0 } else { u64::from(facts.values) * self.offset_bytes() };
-        let taken = bytes.saturating_add(offsets);
-        let mut charge = charges.granted(charges.memory.charge(taken.saturating_add(facts.size.into())))?;
+        let taken = bytes.saturating_add(offsets).saturating_add(facts.size.into());
+        charges.memory.fit_decoded(facts.size.into(), taken);
+        let mut charge = charges.granted(charges.memory.charge(taken))?;
         let mut page = match self.read_incompressible(facts) {
             Some(page) => page,
             None => self.unpacked(facts.read(&self.source)?, facts.uncompressed as usize)?,
@@ -345,6 +377,7 @@ impl CheckedPages {
         // never verified.
         charge.shrink_to(offsets.saturating_add(bytes.max(page.buffer().len() as u64)));
         let expanded = self.check(&page)?.saturating_add(self.wrap_deltas(&mut page)?);
+        charges.memory.fit_decoded(facts.size.into(), expanded);
         charges.granted(charges.memory.grow(&mut charge, expanded))?;
         let charge = Arc::new(charge);
         Ok((with_charge(page, &charge), charge))

@@ -64,7 +64,7 @@ impl<'a> ShardRunner<'a> {
         let threads = if config.worker.slots == 0 { quipu_calc::cores() as u32 } else { config.worker.slots };
         let budget =
             ByteBudget::new("worker.memory_bytes_max", config.worker.memory_bytes(threads, memory_bytes_max()));
-        let growth = BudgetGrowth { slots: threads, bytes_max: config.worker.wide_table_bytes_max() };
+        let growth = BudgetGrowth { slots: threads, bytes_max: config.worker.grown_memory_bytes_max() };
         let memory = RunMemory::growing(budget, growth);
         memory.fit_columns(table.types().fields().len());
         let input = MemoryInput::open(table, spec, Arc::clone(&host.control), memory)?;

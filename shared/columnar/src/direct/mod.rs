@@ -207,7 +207,7 @@ impl DirectColumn {
                     &self.source,
                     self.file.chunk(number, self.leaf),
                     descriptor,
-                    is_shared,
+                    is_shared.then(|| self.file.rows_of_group(number)),
                     Arc::clone(&self.charges),
                 )?
                 .sharing(self.latest.clone());

@@ -19,6 +19,7 @@ use super::{ColumnOrigin, FileSlice, ROW_BYTES_AT_ONCE, ReadCheck, converted, nu
 use arrow_array::{ArrayRef, UInt32Array};
 use arrow_schema::SchemaRef;
 use quipu_kernel::budget::Charge;
+use quipu_pages::ActiveScan;
 use quipu_spec::block::Column;
 use quipu_spec::job::Scalar;
 use quipu_table_base::TableError;
@@ -36,6 +37,7 @@ pub(super) type BlockColumn<'b> = (&'b mut Column, &'b mut Option<Vec<bool>>);
 /// The state of reading a [`FileSlice`].
 pub(super) struct FileScan {
     sources: ColumnSources,
+    active: ActiveScan,
     may_defer: bool,
     /// Whether the columns are decoded from last to first.
     pub(super) is_reversed: bool,
@@ -68,9 +70,11 @@ impl FileScan {
             return checked(slice.check.as_ref(), Err(error));
         }
         let may_defer = slice.check.is_none() || end - start >= DEFERRED_ROWS_MIN;
+        let active = slice.kept.begin_scan(start..end);
         let sources = ColumnSources::new(plan, &slice, &types, may_defer);
         Ok(Self {
             sources: sources.or_else(|error| checked(slice.check.as_ref(), Err(error)))?,
+            active,
             may_defer,
             is_reversed: slice.kept.next_is_reversed(),
             origins: slice.origins,
@@ -132,6 +136,7 @@ impl FileScan {
             len = rows_within(&Vec::from_iter(self.decoded.iter().flatten().map(|all| all.slice(offset, len))), len);
         }
         self.segment = start..start + len as u64;
+        self.active.advance(&self.segment);
         for slot in 0..self.decoded.len() {
             let own = self.decoded[slot].as_ref().map(|all| all.slice(offset, len));
             let own = own.map(|own| self.in_table_type(plan, slot, own)).transpose()?;

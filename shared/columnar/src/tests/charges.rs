@@ -2,6 +2,7 @@
 
 use super::*;
 use arrow_array::StringArray;
+use quipu_kernel::memory::BudgetGrowth;
 use std::ops::Range;
 
 const COLUMNS: u64 = 6;
@@ -75,4 +76,31 @@ fn only_the_page_decoder_frees_a_dictionary_after_fallback() {
 fn cached_dictionaries_of_the_previous_row_group_are_evicted() {
     let rows = GROUP_ROWS - BLOCK_ROWS..GROUP_ROWS + BLOCK_ROWS;
     assert_eq!(charged(&copies(texts(2 * GROUP_ROWS), 1 << 30), rows, true, 110 * GROUP_ROWS).len(), 2);
+}
+
+#[test]
+fn budget_grows_for_a_large_page_or_batch_unless_it_is_a_bomb() {
+    const ROWS: u64 = 25 * BLOCK_ROWS;
+    let constant: ArrayRef = Arc::new(StringArray::from_iter_values((0..ROWS).map(|_| "0".repeat(60))));
+    for (column, fits) in [(texts(ROWS), true), (constant, false)] {
+        let properties = WriterProperties::builder()
+            .set_compression(if fits { Compression::SNAPPY } else { Compression::ZSTD(Default::default()) })
+            .set_dictionary_enabled(false)
+            .set_data_page_size_limit(usize::MAX)
+            .set_data_page_row_count_limit(usize::MAX);
+        let batch = RecordBatch::try_from_iter([("s", column)]).unwrap();
+        let mut files = vec![(TableFormat::Parquet, written(&batch, properties.build()))];
+        files.extend(fits.then(|| (TableFormat::Arrow, arrow_stream(&[batch], CompressionType::LZ4_FRAME))));
+        for (format, bytes) in files {
+            let file = ColumnarFile::open(format, Source::bytes(bytes)).unwrap();
+            let growth = BudgetGrowth { slots: 1, bytes_max: 1 << 30 };
+            let memory = RunMemory::growing(ByteBudget::new("memory", 4 << 20), growth);
+            let (rows, decode) = (0..BLOCK_ROWS, Decode::All);
+            let request = RowsRequest { wanted: &[], decode, kept: None, whole_blocks: true, rows, predicates: &[] };
+            let reader = file.read(&file.schema().unwrap().schema, request, &memory, &Arc::default());
+            let read = reader.and_then(|mut reader| reader.next_block(&mut Block::default()));
+            assert_eq!(matches!(read, Err(TableError::Memory(_))), !fits, "{format:?}");
+            assert_eq!(read.is_ok(), fits, "{format:?}");
+        }
+    }
 }

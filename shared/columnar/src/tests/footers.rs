@@ -81,3 +81,21 @@ fn scan_reads_missing_deprecated_and_unordered_statistics() {
         assert_eq!([0, 1].map(has_min), [statistics.is_some(), false]);
     }
 }
+
+#[test]
+fn limit_of_nested_values_grows_with_the_stored_size() {
+    let schema = parse_message_type("message m { repeated float e; }").unwrap();
+    let leaves = Arc::new(SchemaDescriptor::new(Arc::new(schema)));
+    for (stored_bytes, values, is_valid) in
+        [(100, 1 << 26, true), (100, (1 << 26) + 1, false), (1 << 24, 100 << 24, true), (1 << 24, 101 << 24, false)]
+    {
+        let chunk = ColumnChunkMetaData::builder(leaves.column(0)).set_data_page_offset(4);
+        let chunk = chunk.set_total_compressed_size(stored_bytes).set_num_values(values).build().unwrap();
+        let group = RowGroupMetaData::builder(Arc::clone(&leaves)).set_num_rows(9).set_column_metadata(vec![chunk]);
+        let file = FileMetaData::new(1, 9, None, None, Arc::clone(&leaves), None);
+        let (metadata, mut bytes) = (ParquetMetaData::new(file, vec![group.build().unwrap()]), Vec::new());
+        ParquetMetaDataWriter::new(&mut bytes, &metadata).finish().unwrap();
+        let (bytes, _) = footer_of(&bytes.into());
+        assert_eq!(Footer::decode(&bytes, 1 << 30).is_ok(), is_valid, "{values} values in {stored_bytes} bytes");
+    }
+}

@@ -160,6 +160,7 @@ fn unread_columns_take_no_memory() {
 #[test]
 fn cached_batch_serves_only_the_same_columns() {
     let (file, worker) = (stored(&[batch(&[ints(0, 9), ints(1, 9)])]), Worker::new(u64::MAX));
+    let _other_shard = worker.1.begin_scan(0..9);
     worker.read(&file, &[0]).unwrap();
     assert_eq!(worker.read(&file, &[1]).unwrap(), [ints(1, 9)]);
     worker.0.budget().set_max(worker.0.budget().used());

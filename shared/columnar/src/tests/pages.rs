@@ -33,7 +33,7 @@ fn accepted_pages_equal_those_of_the_parquet_crate() {
                 flipped.into_iter().for_each(|bit| bytes[bit / 8] ^= 1 << (bit % 8));
                 let source = SharedSource(Arc::new(Source::bytes(bytes.into())));
                 let charges = PageCharges::new(Arc::clone(&memory), Arc::default(), BLOCK_ROWS);
-                let pages = CheckedPages::open(&source, &chunk.into(), chunk.column_descr(), false, charges);
+                let pages = CheckedPages::open(&source, &chunk.into(), chunk.column_descr(), None, charges);
                 let pages = pages.ok().and_then(|pages| described(pages, is_nested));
                 assert!(pages.is_some() || flipped.is_some(), "intact column {leaf} is rejected");
                 if pages.is_some() {

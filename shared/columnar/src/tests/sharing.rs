@@ -170,3 +170,64 @@ fn small_chunks_are_read_together_under_a_predicate() {
     let expected = read(&bytes, &schema, wanted, decode, 0, 700).remove(0);
     assert_eq!((block.columns, block.nulls), (expected.columns, expected.nulls));
 }
+
+/// Reads a file in shards of `shard_rows`, one after another. Returns the most memory that stays charged between two of
+/// them, and that after the last.
+fn cached_bytes(bytes: Bytes, shard_rows: u64, uses_page_decoder: bool) -> (u64, u64) {
+    let format = if bytes.starts_with(b"PAR1") { TableFormat::Parquet } else { TableFormat::Arrow };
+    let mut file = ColumnarFile::open(format, Source::bytes(bytes)).unwrap();
+    let schema = file.schema().unwrap().schema;
+    file.uses_page_decoder = uses_page_decoder;
+    let (memory, kept, mut most) = (RunMemory::new(ByteBudget::new("none", u64::MAX)), Arc::default(), 0);
+    for first in (0..file.rows()).step_by(shard_rows as usize) {
+        let (rows, decode) = (first..file.rows().min(first + shard_rows), Decode::All);
+        let request = RowsRequest { wanted: &[], decode, kept: None, whole_blocks: true, rows, predicates: &[] };
+        let mut reader = file.read(&schema, request, &memory, &kept).unwrap();
+        while reader.next_block(&mut Block::default()).unwrap().is_some() {}
+        drop(reader);
+        most = most.max(memory.budget().used());
+    }
+    (most, memory.budget().used())
+}
+
+/// Returns distinct strings of `len` bytes.
+fn long_texts(rows: u64, len: usize) -> RecordBatch {
+    let texts = arrow_array::StringArray::from_iter_values((0..rows).map(|row| format!("{row:0len$}")));
+    RecordBatch::try_from_iter([("s", Arc::new(texts) as ArrayRef)]).unwrap()
+}
+
+#[test]
+fn large_pages_are_dropped_after_their_rows() {
+    let properties = WriterProperties::builder()
+        .set_compression(Compression::SNAPPY)
+        .set_dictionary_enabled(false)
+        .set_data_page_size_limit(1 << 30)
+        .set_data_page_row_count_limit(3 * BLOCK_ROWS as usize)
+        .set_max_row_group_row_count(Some(6 * BLOCK_ROWS as usize));
+    let bytes = written(&long_texts(9 * BLOCK_ROWS, 400), properties.build());
+    for uses_page_decoder in [true, false] {
+        let (most, last) = cached_bytes(bytes.clone(), 2 * BLOCK_ROWS, uses_page_decoder);
+        assert_eq!(most / (3 * BLOCK_ROWS * 400), 1, "{most} bytes");
+        assert_eq!(last, 0);
+    }
+}
+
+#[test]
+fn dictionary_that_later_shards_skip_is_dropped_after_its_row_group() {
+    let properties = WriterProperties::builder()
+        .set_compression(Compression::SNAPPY)
+        .set_dictionary_page_size_limit(200_000)
+        .set_max_row_group_row_count(Some(4 * BLOCK_ROWS as usize));
+    let (most, last) = cached_bytes(written(&long_texts(12 * BLOCK_ROWS, 100), properties.build()), BLOCK_ROWS, true);
+    assert!((200_000..2_000_000).contains(&most), "{most} bytes");
+    assert_eq!(last, 0);
+}
+
+#[test]
+fn record_batches_are_dropped_after_their_rows() {
+    let batch = long_texts(3 * BLOCK_ROWS, 100);
+    let bytes = arrow_stream(&vec![batch; 6], CompressionType::LZ4_FRAME);
+    let (most, last) = cached_bytes(bytes, 7 * BLOCK_ROWS, true);
+    assert_eq!(most / (3 * BLOCK_ROWS * 100), 1, "{most} bytes");
+    assert_eq!(last, 0);
+}

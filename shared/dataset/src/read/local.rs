@@ -39,7 +39,7 @@ impl LocalTable {
             slots => slots as usize,
         };
         let budget = ByteBudget::new("worker.memory_bytes_max", config.worker.memory_bytes(threads as u32, None));
-        let growth = BudgetGrowth { slots: threads as u32, bytes_max: config.worker.wide_table_bytes_max() };
+        let growth = BudgetGrowth { slots: threads as u32, bytes_max: config.worker.grown_memory_bytes_max() };
         let memory = RunMemory::growing(budget, growth);
         memory.fit_columns(schema.columns.len());
         Self { index, schema, threads, is_in_memory, memory }

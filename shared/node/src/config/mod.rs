@@ -421,8 +421,8 @@ impl WorkerConfig {
         }
     }
 
-    /// Returns the size up to which the memory of a job without a cluster grows for a wide table.
-    pub fn wide_table_bytes_max(&self) -> u64 {
+    /// Returns the size up to which the memory of a job without a cluster may grow.
+    pub fn grown_memory_bytes_max(&self) -> u64 {
         if self.memory_bytes_max == 0 { quipu_net::host::memory_bytes_max().unwrap_or(0) / 4 } else { 0 }
     }
 }
