@@ -97,6 +97,7 @@ impl ParquetRows {
             source: file.shared_source(),
             metadata: ParquetMetaDataBuilder::new(footer).set_row_groups(groups).build(),
             group_rows,
+            first_row: rows.start,
             charges: Arc::clone(&charges),
         });
         // Decode text and bytes as views into their pages, which avoids a copy.
@@ -202,6 +203,8 @@ struct GroupWindow {
     metadata: ParquetMetaData,
     /// The rows of each row group within the real file.
     group_rows: Vec<Range<u64>>,
+    /// The first row that is read.
+    first_row: u64,
     charges: Arc<PageCharges>,
 }
 
@@ -252,7 +255,8 @@ impl RowGroupReader for Group<'_> {
             self.shared_rows.clone(),
             Arc::clone(&self.window.charges),
         )?;
-        Ok(Box::new(pages))
+        let skipped = self.shared_rows.as_ref().map_or(0, |rows| self.window.first_row.saturating_sub(rows.start));
+        Ok(Box::new(pages.skipping(skipped)))
     }
 
     fn get_column_bloom_filter(&self, _column: usize) -> Option<&Sbbf> {

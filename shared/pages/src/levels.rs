@@ -3,38 +3,41 @@
 //! Decoded values can be much larger than their page in two cases: a row of a nested column can have any number of
 //! values, as given by its repetition levels, and a string may be stored as its difference from the previous one.
 
-/// Returns the number of values in a page's longest record. `levels` are the page's repetition levels, in Parquet's
-/// hybrid encoding. Returns `count` if the levels are damaged.
-pub(super) fn longest_record(levels: &[u8], level_max: i16, count: u64) -> u64 {
+/// What a page's repetition levels say about its records.
+#[derive(Debug, PartialEq)]
+pub(super) struct PageRecords {
+    /// The number of records that begin in the page.
+    pub(super) begun: u64,
+    /// The number of values in the longest record.
+    pub(super) longest: u64,
+}
+
+/// Reads the repetition `levels` of a page of `count` values, which have Parquet's hybrid encoding. Returns upper bounds
+/// if they are damaged.
+pub(super) fn page_records(levels: &[u8], level_max: i16, count: u64) -> PageRecords {
+    intact_records(levels, level_max, count).unwrap_or(PageRecords { begun: count, longest: count })
+}
+
+fn intact_records(levels: &[u8], level_max: i16, count: u64) -> Option<PageRecords> {
     let width = u16::BITS - level_max.cast_unsigned().leading_zeros();
     let mut input = Bits { bytes: levels, at: 0 };
-    let (mut seen, mut record, mut longest) = (0, 0, 0);
+    let (mut seen, mut record, mut begun, mut longest) = (0, 0, 0, 0);
     while seen < count {
-        let Some(head) = input.varint() else { return count };
+        let head = input.varint().filter(|head| head >> 1 > 0)?;
         if head & 1 == 0 {
             let run = (head >> 1).min(count - seen);
-            let Some(level) = input.take(width.div_ceil(8) * 8) else { return count };
-            if level == 0 && run > 0 {
-                longest = longest.max(record);
-                record = 1;
+            if input.take(width.div_ceil(8) * 8)? == 0 {
+                (longest, record, begun) = (longest.max(record), 1, begun + run);
             } else {
                 record += run;
             }
             seen += run;
-            if run == 0 {
-                return count;
-            }
         } else {
             let packed = (head >> 1).saturating_mul(8);
-            if packed == 0 {
-                return count;
-            }
             let end = input.at.saturating_add(packed.saturating_mul(u64::from(width)));
             for _ in 0..packed.min(count - seen) {
-                let Some(level) = input.take(width) else { return count };
-                if level == 0 {
-                    longest = longest.max(record);
-                    record = 0;
+                if input.take(width)? == 0 {
+                    (longest, record, begun) = (longest.max(record), 0, begun + 1);
                 }
                 record += 1;
                 seen += 1;
@@ -42,7 +45,7 @@ pub(super) fn longest_record(levels: &[u8], level_max: i16, count: u64) -> u64 {
             input.at = end;
         }
     }
-    longest.max(record)
+    Some(PageRecords { begun, longest: longest.max(record) })
 }
 
 /// Returns an upper bound on the string lengths of a `DELTA_BYTE_ARRAY` page: the longest shared prefix plus the
@@ -127,7 +130,18 @@ impl Bits<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{longest_record, longest_text};
+    use super::{longest_text, page_records};
+
+    fn longest_record(levels: &[u8], level_max: i16, count: u64) -> u64 {
+        page_records(levels, level_max, count).longest
+    }
+
+    #[test]
+    fn records_are_counted_where_they_begin() {
+        // A run of two 1s, a run of three 0s, and eight packed levels of which five are 0.
+        let levels = [4, 1, 6, 0, 3, 0b0100_0110];
+        assert_eq!([2, 4, 13].map(|count| page_records(&levels, 1, count).begun), [0, 2, 8]);
+    }
 
     #[test]
     fn longest_record_is_found_in_rle_and_bit_packed_levels() {

@@ -14,7 +14,7 @@ use super::groups::ChunkFacts;
 use super::headers::{PageFacts, walk, walk_once};
 use super::kept::{ChargedPage, Decoded, KeptPages};
 use super::layout::PageLayout;
-use super::levels::{longest_record, longest_text};
+use super::levels::{longest_text, page_records};
 use super::literals::{LiteralReader, TAG_BYTES_MAX};
 use super::source::{SharedSource, Source};
 use bytes::Bytes;
@@ -151,6 +151,8 @@ pub struct CheckedPages {
     _ahead_charge: Charge,
     /// The memory charge of the last data page, if it also covers the values that are decoded from it.
     page_charge: Option<Arc<Charge>>,
+    /// The leading rows of a nested column that the decoder skips, and that begin in later pages.
+    skipped_rows: u64,
     /// The memory charges for the decoder's copy of the dictionary.
     dictionary_charges: Vec<Arc<Charge>>,
 }
@@ -201,6 +203,7 @@ impl CheckedPages {
             page_offset: None,
             _ahead_charge: ahead_charge,
             page_charge: None,
+            skipped_rows: 0,
             dictionary_charges: Vec::new(),
         })
     }
@@ -221,6 +224,12 @@ impl CheckedPages {
             }
             start = if page.is_data { end } else { start };
         }
+        self
+    }
+
+    /// Declares that the decoder skips the first `rows` of the chunk, so that their pages do not stay charged.
+    pub fn skipping(mut self, rows: u64) -> Self {
+        self.skipped_rows = if self.levels[0] > 0 { rows } else { 0 };
         self
     }
 
@@ -312,7 +321,7 @@ impl CheckedPages {
         let (page, charge) = self.latest.as_ref().map_or_else(read, |latest| latest.latest_or_read(facts, read))?;
         if facts.is_data {
             self.page_offset = Some(facts.offset);
-            if self.has_byte_arrays() || self.levels[0] > 0 {
+            if (self.has_byte_arrays() || self.levels[0] > 0) && !self.skips_all_of(&page) {
                 self.charges.retire(self.page_charge.replace(charge));
             }
         } else {
@@ -322,6 +331,15 @@ impl CheckedPages {
             }
         }
         Ok(page)
+    }
+
+    /// Returns whether the next data page has only skipped rows. The decoder must read a version 1 page to skip it.
+    fn skips_all_of(&mut self, page: &Page) -> bool {
+        let (Page::DataPage { buf, num_values, .. }, 1..) = (page, self.skipped_rows) else { return false };
+        let begun = page_records(buf.get(4..).unwrap_or_default(), self.levels[0], (*num_values).into()).begun;
+        let is_skipped = begun <= self.skipped_rows;
+        self.skipped_rows = self.skipped_rows.saturating_sub(begun);
+        is_skipped
     }
 
     /// Returns the page from the cache, or else reads it, and caches it if other shards need it.
@@ -507,7 +525,7 @@ impl CheckedPages {
         let (count, rows) = (u64::from(count), self.charges.batch_rows);
         let at_once = match self.levels[0] {
             0 => count.min(rows),
-            level => longest_record(repetition, level, count).saturating_mul(rows).min(count),
+            level => page_records(repetition, level, count).longest.saturating_mul(rows).min(count),
         };
         let nested = if self.levels[0] == 0 { 0 } else { self.value_bytes + LEVEL_BYTES };
         // The delta decoders keep the lengths of all strings of a page in memory, which takes `length_bytes` per

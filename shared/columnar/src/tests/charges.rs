@@ -104,3 +104,21 @@ fn budget_grows_for_a_large_page_or_batch_unless_it_is_a_bomb() {
         }
     }
 }
+
+#[test]
+fn skipped_pages_of_a_nested_column_do_not_stay_charged() {
+    const ROWS: u64 = 20 * BLOCK_ROWS;
+    let item = Arc::new(Field::new_list_field(DataType::Int64, true));
+    let lists = ListArray::new(item, OffsetBuffer::from_lengths(vec![10; ROWS as usize]), numbers(10 * ROWS), None);
+    let batch = RecordBatch::try_from_iter([("l", Arc::new(lists) as ArrayRef)]).unwrap();
+    let properties = WriterProperties::builder().set_dictionary_enabled(false).set_data_page_row_count_limit(1_024);
+    let bytes = written(&batch, properties.build());
+    let file = ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes.clone())).unwrap();
+    let memory = RunMemory::new(ByteBudget::new("memory", 4 << 20));
+    let (rows, decode) = (ROWS - BLOCK_ROWS..ROWS, Decode::AllTyped);
+    let request = RowsRequest { wanted: &[], decode, kept: None, whole_blocks: true, rows, predicates: &[] };
+    let mut reader = file.read(&schema(&bytes), request, &memory, &Arc::default()).unwrap();
+    let read = reader.next_block(&mut Block::default()).unwrap().unwrap();
+    assert_eq!(read.columns(), batch.slice((ROWS - BLOCK_ROWS) as usize, BLOCK_ROWS as usize).columns());
+    assert!(memory.budget().used() > 80 * BLOCK_ROWS, "the pages of the block are charged");
+}
