@@ -355,6 +355,7 @@ impl ChargedWriter {
         out.append(|out| {
             let written = write(&mut self.writer, out);
             written.map_err(|error| RunError::Output(format!("write rows: {error}")))?;
+            self.memory.fit_large(self.writer.buffered_bytes().saturating_mul(COPIES_WRITTEN));
             // The temporary copies are gone, and `append` charges the output next.
             Ok(self.memory.resize(&mut self.charge, self.writer.buffered_bytes())?)
         })
