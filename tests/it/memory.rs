@@ -210,6 +210,25 @@ fn default_memory_of_an_embedded_job_grows_for_a_window_partition() {
 }
 
 #[test]
+fn default_memory_of_an_embedded_job_grows_for_an_output_row_group() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (path, out, mut state) = (dir.path().join("in.csv"), dir.path().join("out.parquet"), 1_u64);
+    let mut letter = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        char::from(b'a' + ((state >> 33) % 26) as u8)
+    };
+    // The rows repeat too rarely for a dictionary or for Snappy.
+    let rows = String::from_iter((1..=2_000 * 800).map(|at| if at % 800 == 0 { '\n' } else { letter() }));
+    std::fs::write(&path, "note\n".to_owned() + &rows.repeat(60)).expect("written");
+    let args = ["map", text(&path), "--where", "true", "-o", text(&out)];
+    let limited = crate::support::quipu().args(args).env("QUIPU_WORKER__MEMORY_BYTES_MAX", "268435456").output();
+    assert_eq!(limited.expect("runs").status.code(), Some(65));
+    embedded("1", &args).1.ok();
+    let lengths = embedded("1", &["map", "len(note)", text(&out), "--reduce", "sum", "-O", "plain"]);
+    assert_eq!(lengths.1.ok(), format!("{}\n", 120_000 * 799));
+}
+
+#[test]
 fn huge_pages_respect_memory_limit() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = pages(dir.path(), 8, 14_000_000);
