@@ -4,7 +4,6 @@
 //! values, as given by its repetition levels, and a string may be stored as its difference from the previous one.
 
 /// What a page's repetition levels say about its records.
-#[derive(Debug, PartialEq)]
 pub(super) struct PageRecords {
     /// The number of records that begin in the page.
     pub(super) begun: u64,
