@@ -22,8 +22,6 @@ const RUN_BYTES_MAX: usize = 16 << 20;
 const PAGE_BYTES: Range<usize> = 32 << 10..512 << 10;
 /// The memory holds this many pages, within [`PAGE_BYTES`].
 const PAGES: usize = 2048;
-/// The memory of a page's slice of one column, apart from its values.
-const SLICE_BYTES: usize = 160;
 /// A page has at least this many bytes per column, so that most of its memory holds values.
 const COLUMN_PAGE_BYTES_MIN: usize = 1 << 10;
 /// A merge reads at least this many runs at once, whatever the memory.
@@ -78,7 +76,7 @@ impl MemoryRun {
             run.pages.push(all.slice(&rows));
             run.rows = rows.end;
         }
-        Ok(Self { bytes: all.bytes(0..all.len()) + run.pages.len() * all.columns.len() * SLICE_BYTES, ..run })
+        Ok(Self { bytes: run.pages.iter().map(SortRows::memory_bytes).sum(), ..run })
     }
 
     fn into_pages(self) -> RunPages {
@@ -140,9 +138,9 @@ impl ExternalSort {
             self.reduce_spilled()?;
         }
         self.spilled.extend(self.held.into_iter().map(MemoryRun::into_pages));
-        let (mut merge, mut rows) = (RunMerge::new(self.spilled, &mut self.file, self.limit)?, 0);
+        let (mut merge, mut rows) = (RunMerge::new(self.spilled, self.file.as_ref(), self.limit)?, 0);
         while let Some(parts) =
-            merge.next_range(unit_rows - rows % unit_rows, self.sizes.range_bytes, &mut self.file)?
+            merge.next_range(unit_rows - rows % unit_rows, self.sizes.range_bytes, self.file.as_ref())?
         {
             rows += parts.iter().map(SortRows::len).sum::<usize>();
             emit(parts)?;
@@ -245,8 +243,8 @@ impl ExternalSort {
         emit: &mut dyn FnMut(&mut Self, MemoryRun) -> io::Result<()>,
     ) -> io::Result<()> {
         let SortSizes { run_bytes, page_bytes, .. } = self.sizes;
-        let mut merge = RunMerge::new(runs, &mut self.file, self.limit)?;
-        while let Some(parts) = merge.next_range(usize::MAX, run_bytes, &mut self.file)? {
+        let mut merge = RunMerge::new(runs, self.file.as_ref(), self.limit)?;
+        while let Some(parts) = merge.next_range(usize::MAX, run_bytes, self.file.as_ref())? {
             if let Some(range) = self.sorting.push(Box::new(move || MemoryRun::new(&parts, usize::MAX, page_bytes)))? {
                 emit(self, range)?;
             }
@@ -262,14 +260,12 @@ impl ExternalSort {
     }
 
     fn write(&mut self, run: MemoryRun) -> io::Result<()> {
-        for page in run.pages {
-            let file = match &mut self.file {
-                Some(file) => file,
-                none => none.insert(SortFile::new(&page, &mut *self.space)?),
-            };
-            file.write(page, &mut *self.space)?;
-        }
-        Ok(())
+        let Some(sample) = run.pages.first() else { return Ok(()) };
+        let file = match &mut self.file {
+            Some(file) => file,
+            none => none.insert(SortFile::new(sample, &mut *self.space)?),
+        };
+        file.write(run.pages, self.sizes.threads, &mut *self.space)
     }
 }
 

@@ -19,11 +19,11 @@ pub(super) enum RunPages {
 }
 
 impl RunPages {
-    fn next(&mut self, file: &mut Option<SortFile>) -> io::Result<Option<SortRows>> {
+    fn next(&mut self, file: Option<&SortFile>) -> io::Result<Option<SortRows>> {
         match self {
             Self::Held(pages) => Ok(pages.next()),
             Self::Spilled(bytes) if bytes.is_empty() => Ok(None),
-            Self::Spilled(bytes) => file.as_mut().ok_or(io::ErrorKind::NotFound)?.read(bytes).map(Some),
+            Self::Spilled(bytes) => file.ok_or(io::ErrorKind::NotFound)?.read(bytes).map(Some),
         }
     }
 }
@@ -52,7 +52,7 @@ impl RunCursor {
     }
 
     /// Takes the rows of the current page up to `end`, and loads the next page if none is left.
-    fn advance(&mut self, end: usize, file: &mut Option<SortFile>) -> io::Result<()> {
+    fn advance(&mut self, end: usize, file: Option<&SortFile>) -> io::Result<()> {
         self.taken.end = end;
         if self.page.as_ref().is_some_and(|page| end < page.len()) {
             return Ok(());
@@ -72,7 +72,7 @@ pub(super) struct RunMerge {
 
 impl RunMerge {
     /// Starts a merge of the first `limit` rows. `file` has the spilled pages.
-    pub(super) fn new(runs: Vec<RunPages>, file: &mut Option<SortFile>, limit: usize) -> io::Result<Self> {
+    pub(super) fn new(runs: Vec<RunPages>, file: Option<&SortFile>, limit: usize) -> io::Result<Self> {
         let open = |later| {
             let mut run = RunCursor { page: None, taken: 0..0, parts: Vec::new(), later };
             run.advance(0, file).map(|()| run)
@@ -86,7 +86,7 @@ impl RunMerge {
         &mut self,
         rows: usize,
         bytes_max: usize,
-        file: &mut Option<SortFile>,
+        file: Option<&SortFile>,
     ) -> io::Result<Option<Vec<SortRows>>> {
         let (mut wanted, mut bytes) = (rows.min(self.rows_left), 0);
         let mut greatest = (Vec::new(), 0);

@@ -9,6 +9,7 @@
 mod external;
 mod keys;
 mod merge;
+mod packing;
 mod rows;
 mod space;
 mod spill;

@@ -15,6 +15,8 @@ use std::ops::Range;
 
 /// The memory of an array apart from its values.
 const ARRAY_BYTES: usize = 512;
+/// The memory of a page's slice of one column, apart from its values.
+const SLICE_BYTES: usize = 160;
 
 /// Returns the approximate memory of columns of any type, without the unused parts of buffers that they share.
 pub(crate) fn estimated_bytes(columns: &[ArrayRef]) -> usize {
@@ -75,6 +77,11 @@ impl SortRows {
     pub(super) fn bytes(&self, rows: Range<usize>) -> usize {
         let offsets = self.keys.value_offsets();
         (offsets[rows.end] - offsets[rows.start]) as usize + 8 * rows.len() + bytes_of(&self.columns, rows)
+    }
+
+    /// Returns the memory of these rows as a page of a run.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes(0..self.len()) + self.columns.len() * SLICE_BYTES
     }
 
     pub(super) fn slice(&self, rows: &Range<usize>) -> Self {

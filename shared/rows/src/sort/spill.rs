@@ -1,77 +1,79 @@
-//! The temporary file of a sort, which holds pages of sorted runs as Arrow IPC messages, each after its length. The
-//! pages of a run are adjacent, so a range of bytes locates a run of any size.
+//! The temporary file of a sort, which holds the pages of sorted runs. A page is its length, its number of rows, and
+//! its [packed](super::packing) keys and columns. The pages of a run are adjacent, so a range of bytes locates a run of
+//! any size.
 
+use super::packing::{PackedColumns, first_word, pack};
 use super::rows::SortRows;
 use super::space::SortSpace;
+use crate::tasks::map_in_order;
 use arrow_array::cast::AsArray;
-use arrow_array::{ArrayRef, RecordBatch};
-use arrow_ipc::reader::StreamDecoder;
-use arrow_ipc::writer::StreamWriter;
-use arrow_schema::{DataType, Field, Schema, SchemaRef};
+use arrow_schema::DataType;
 use std::fs::File;
 use std::io;
-use std::iter::once;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::sync::Arc;
 
 const LENGTH_BYTES: usize = size_of::<u64>();
+const HEADER_BYTES: usize = 2 * LENGTH_BYTES;
 
 pub(super) struct SortFile {
     file: File,
     bytes: u64,
-    pages: u64,
-    types: SchemaRef,
-    writer: StreamWriter<Vec<u8>>,
-    decoder: StreamDecoder,
+    pages: usize,
+    /// The size of all pages when they are unpacked.
+    unpacked_bytes: usize,
+    types: Vec<DataType>,
 }
 
 impl SortFile {
     /// Creates a file for pages with the column types of `sample`.
     pub(super) fn new(sample: &SortRows, space: &mut dyn SortSpace) -> io::Result<Self> {
-        let types = sample.columns.iter().map(|column| column.data_type().clone()).chain(once(DataType::LargeBinary));
-        let types = Arc::new(Schema::new(Vec::from_iter(types.map(|ty| Field::new("", ty, true)))));
-        let mut writer = StreamWriter::try_new(Vec::new(), &types).map_err(io::Error::other)?;
-        let mut decoder = StreamDecoder::new();
-        decoder.decode(&mut std::mem::take(writer.get_mut()).into()).map_err(io::Error::other)?;
-        Ok(Self { file: space.create_file()?, bytes: 0, pages: 0, types, writer, decoder })
+        let types = sample.columns.iter().map(|column| column.data_type().clone()).collect();
+        Ok(Self { file: space.create_file()?, bytes: 0, pages: 0, unpacked_bytes: 0, types })
     }
 
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
+    /// Returns the mean memory of a page that has been read.
     pub(super) fn mean_page_bytes(&self) -> usize {
-        (self.bytes / self.pages.max(1)) as usize
+        self.unpacked_bytes / self.pages.max(1)
     }
 
-    /// Appends a page.
-    pub(super) fn write(&mut self, page: SortRows, space: &mut dyn SortSpace) -> io::Result<()> {
-        let columns = page.columns.into_iter().chain(once(Arc::new(page.keys) as ArrayRef)).collect();
-        let batch = RecordBatch::try_new(Arc::clone(&self.types), columns);
-        self.writer.get_mut().resize(LENGTH_BYTES, 0);
-        batch.and_then(|batch| self.writer.write(&batch)).map_err(io::Error::other)?;
-        let encoded = self.writer.get_mut();
-        let length = (encoded.len() - LENGTH_BYTES) as u64;
-        encoded[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
-        space.reserve(encoded.len() as u64)?;
-        self.file.write_all_at(encoded, self.bytes)?;
-        self.bytes += encoded.len() as u64;
-        self.pages += 1;
-        Ok(())
+    /// Appends pages, which `threads` threads pack.
+    pub(super) fn write(&mut self, pages: Vec<SortRows>, threads: usize, space: &mut dyn SortSpace) -> io::Result<()> {
+        self.pages += pages.len();
+        self.unpacked_bytes += pages.iter().map(SortRows::memory_bytes).sum::<usize>();
+        map_in_order(pages, threads, &packed_page, &mut |page| {
+            space.reserve(page.len() as u64)?;
+            self.file.write_all_at(&page, self.bytes)?;
+            self.bytes += page.len() as u64;
+            Ok(())
+        })
     }
 
     /// Reads the first page of `run`, and removes it from that range.
-    pub(super) fn read(&mut self, run: &mut Range<u64>) -> io::Result<SortRows> {
-        let (mut length, start) = ([0; LENGTH_BYTES], run.start + LENGTH_BYTES as u64);
-        self.file.read_exact_at(&mut length, run.start)?;
-        let end = start.checked_add(u64::from_le_bytes(length)).filter(|end| *end <= run.end);
+    pub(super) fn read(&self, run: &mut Range<u64>) -> io::Result<SortRows> {
+        let (mut header, start) = ([0; HEADER_BYTES], run.start + HEADER_BYTES as u64);
+        self.file.read_exact_at(&mut header, run.start)?;
+        let end = start.checked_add(first_word(&header)).filter(|end| *end <= run.end);
         run.start = end.ok_or(io::ErrorKind::InvalidData)?;
         let mut bytes = vec![0_u8; (run.start - start) as usize];
         self.file.read_exact_at(&mut bytes, start)?;
-        let batch = self.decoder.decode(&mut bytes.into()).map_err(io::Error::other)?;
-        let columns = batch.as_ref().and_then(|batch| batch.columns().split_last());
-        let (keys, columns) = columns.ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok(SortRows { keys: keys.as_binary().clone(), columns: columns.to_vec() })
+        let mut packed = PackedColumns { bytes: &bytes, rows: first_word(&header[LENGTH_BYTES..]) as usize };
+        let keys = packed.unpack(&DataType::LargeBinary)?.as_binary().clone();
+        Ok(SortRows { keys, columns: self.types.iter().map(|ty| packed.unpack(ty)).collect::<io::Result<_>>()? })
     }
+}
+
+fn packed_page(page: SortRows) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(page.memory_bytes());
+    bytes.resize(LENGTH_BYTES, 0);
+    bytes.extend_from_slice(&(page.len() as u64).to_le_bytes());
+    pack(&page.keys, &mut bytes);
+    page.columns.iter().for_each(|column| pack(column, &mut bytes));
+    let length = (bytes.len() - HEADER_BYTES) as u64;
+    bytes[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+    bytes
 }
