@@ -5,6 +5,7 @@
 
 use super::groups::ChunkFacts;
 use super::headers::PageFacts;
+use super::levels::PageRecords;
 use arrow_array::RecordBatch;
 use parking_lot::Mutex;
 use parquet::column::page::Page;
@@ -12,7 +13,7 @@ use parquet::errors::Result;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::KeptMemory;
 use std::any::Any;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -21,6 +22,8 @@ use std::sync::{Arc, OnceLock, Weak};
 const PARTS_KEPT_MAX: usize = 64;
 /// Maximum number of column chunks whose page headers are cached: those of one row group of a wide table.
 const CHUNKS_KEPT_MAX: usize = 256;
+/// Maximum number of pages whose record counts are cached, which then take a few megabytes.
+const RECORDS_KEPT_MAX: usize = 1 << 16;
 
 pub(super) type ChargedPage = (Page, Arc<Charge>);
 pub(super) type ChunkHeaders = (VecDeque<PageFacts>, Charge);
@@ -41,6 +44,8 @@ pub struct KeptPages {
     parts: Mutex<VecDeque<KeptPart>>,
     /// The page headers of long column chunks, oldest first.
     headers: Mutex<VecDeque<(ChunkFacts, Arc<ChunkHeaders>)>>,
+    /// The records in version 1 pages of nested columns, by the page's offset. Their headers do not state them.
+    records: Mutex<BTreeMap<u64, PageRecords>>,
     /// The reads in progress that other shards wait for, by the page's offset.
     pending: Mutex<Vec<(u64, Weak<OnceLock<()>>)>>,
     is_reversed: AtomicBool,
@@ -183,6 +188,18 @@ impl KeptPages {
         if kept.len() > CHUNKS_KEPT_MAX {
             kept.pop_front();
         }
+    }
+
+    pub(super) fn records(&self, offset: u64) -> Option<PageRecords> {
+        self.records.lock().get(&offset).copied()
+    }
+
+    pub(super) fn keep_records(&self, offset: u64, records: PageRecords) {
+        let mut kept = self.records.lock();
+        if kept.len() >= RECORDS_KEPT_MAX {
+            kept.clear();
+        }
+        kept.insert(offset, records);
     }
 
     /// Returns a page for one of the two decoders of a column. Keeps only the dictionary page and the data page of the

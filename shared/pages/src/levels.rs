@@ -4,23 +4,48 @@
 //! values, as given by its repetition levels, and a string may be stored as its difference from the previous one.
 
 /// What a page's repetition levels say about its records.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct PageRecords {
     /// The number of records that begin in the page.
     pub(super) begun: u64,
     /// The number of values in the longest record.
     pub(super) longest: u64,
+    /// Whether the first values belong to the last record of the previous page.
+    is_continued: bool,
 }
 
-/// Reads the repetition `levels` of a page of `count` values, which have Parquet's hybrid encoding. Returns upper bounds
-/// if they are damaged.
-pub(super) fn page_records(levels: &[u8], level_max: i16, count: u64) -> PageRecords {
-    intact_records(levels, level_max, count).unwrap_or(PageRecords { begun: count, longest: count })
+/// The first pages of a nested column's chunk, which hold only rows that are skipped.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) struct SkippedPages {
+    pub(super) count: usize,
+    /// The number of records that begin in these pages.
+    pub(super) begun: u64,
+    /// The number of records that end in them. A decoder counts the rest of a record as a whole one.
+    pub(super) ended: u64,
 }
 
-fn intact_records(levels: &[u8], level_max: i16, count: u64) -> Option<PageRecords> {
+impl SkippedPages {
+    /// Finds the most pages that can be left unread to skip `rows`, from the records of a chunk's first `pages`.
+    pub(super) fn new(pages: impl Iterator<Item = PageRecords>, rows: u64) -> Self {
+        let (mut skipped, mut begun) = (Self::default(), 0);
+        for (count, page) in pages.enumerate() {
+            let (Some(ended), true) = (u64::checked_sub(begun, page.is_continued.into()), begun <= rows) else { break };
+            skipped = Self { count, begun, ended };
+            begun += page.begun;
+        }
+        skipped
+    }
+}
+
+/// Reads the repetition `levels` of a page of `count` values, which have Parquet's hybrid encoding. Returns `None` if
+/// they are damaged, or if there are none.
+pub(super) fn page_records(levels: &[u8], level_max: i16, count: u64) -> Option<PageRecords> {
     let width = u16::BITS - level_max.cast_unsigned().leading_zeros();
     let mut input = Bits { bytes: levels, at: 0 };
     let (mut seen, mut record, mut begun, mut longest) = (0, 0, 0, 0);
+    // Either kind of run has its first level in the lowest bits after its header.
+    let mut first = Bits { bytes: levels, at: 0 };
+    let is_continued = first.varint().and_then(|_| first.take(width))? > 0;
     while seen < count {
         let head = input.varint().filter(|head| head >> 1 > 0)?;
         if head & 1 == 0 {
@@ -44,7 +69,7 @@ fn intact_records(levels: &[u8], level_max: i16, count: u64) -> Option<PageRecor
             input.at = end;
         }
     }
-    Some(PageRecords { begun, longest: longest.max(record) })
+    (count > 0).then_some(PageRecords { begun, longest: longest.max(record), is_continued })
 }
 
 /// Returns an upper bound on the string lengths of a `DELTA_BYTE_ARRAY` page: the longest shared prefix plus the
@@ -129,17 +154,28 @@ impl Bits<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{longest_text, page_records};
+    use super::{SkippedPages, longest_text, page_records};
 
     fn longest_record(levels: &[u8], level_max: i16, count: u64) -> u64 {
-        page_records(levels, level_max, count).longest
+        page_records(levels, level_max, count).map_or(count, |records| records.longest)
     }
 
     #[test]
     fn records_are_counted_where_they_begin() {
         // A run of two 1s, a run of three 0s, and eight packed levels of which five are 0.
         let levels = [4, 1, 6, 0, 3, 0b0100_0110];
-        assert_eq!([2, 4, 13].map(|count| page_records(&levels, 1, count).begun), [0, 2, 8]);
+        assert_eq!([2, 4, 13].map(|count| page_records(&levels, 1, count).unwrap().begun), [0, 2, 8]);
+    }
+
+    #[test]
+    fn a_page_is_skipped_only_if_no_later_row_begins_in_it() {
+        // The levels of four pages: 0 0 0, then 1 1, then 1 0 1, then 0 0.
+        let pages: [(&[u8], u64); 4] = [(&[6, 0], 3), (&[4, 1], 2), (&[3, 0b101], 3), (&[4, 0], 2)];
+        let pages = pages.map(|(levels, count)| page_records(levels, 1, count).unwrap());
+        for (rows, count, begun, ended) in [(0, 0, 0, 0), (2, 0, 0, 0), (3, 2, 3, 2), (4, 3, 4, 4), (9, 3, 4, 4)] {
+            assert_eq!(SkippedPages::new(pages.into_iter(), rows), SkippedPages { count, begun, ended });
+        }
+        assert_eq!(SkippedPages::new(pages[1..].iter().copied(), 9), SkippedPages::default());
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::groups::ChunkFacts;
 use super::headers::{PageFacts, walk, walk_once};
 use super::kept::{ChargedPage, Decoded, KeptPages};
 use super::layout::PageLayout;
-use super::levels::{longest_text, page_records};
+use super::levels::{PageRecords, SkippedPages, longest_text, page_records};
 use super::literals::{LiteralReader, TAG_BYTES_MAX};
 use super::source::{SharedSource, Source};
 use bytes::Bytes;
@@ -153,6 +153,8 @@ pub struct CheckedPages {
     page_charge: Option<Arc<Charge>>,
     /// The leading rows of a nested column that the decoder skips, and that begin in later pages.
     skipped_rows: u64,
+    /// The pages that the decoder may skip as if they were one, until it reads a data page.
+    skippable: Option<SkippedPages>,
     /// The memory charges for the decoder's copy of the dictionary.
     dictionary_charges: Vec<Arc<Charge>>,
 }
@@ -204,6 +206,7 @@ impl CheckedPages {
             _ahead_charge: ahead_charge,
             page_charge: None,
             skipped_rows: 0,
+            skippable: None,
             dictionary_charges: Vec::new(),
         })
     }
@@ -227,9 +230,13 @@ impl CheckedPages {
         self
     }
 
-    /// Declares that the decoder skips the first `rows` of the chunk, so that their pages do not stay charged.
+    /// Declares that the decoder skips the first `rows` of the chunk, so that their pages do not stay charged. Pages
+    /// whose records another shard has counted are not read.
     pub fn skipping(mut self, rows: u64) -> Self {
         self.skipped_rows = if self.levels[0] > 0 { rows } else { 0 };
+        let data_pages = self.ahead.iter().filter(|page| page.is_data);
+        let counted = data_pages.map_while(|page| self.charges.kept.records(page.offset));
+        self.skippable = Some(SkippedPages::new(counted, self.skipped_rows)).filter(|pages| pages.count > 0);
         self
     }
 
@@ -320,8 +327,8 @@ impl CheckedPages {
         let read = || self.read(facts);
         let (page, charge) = self.latest.as_ref().map_or_else(read, |latest| latest.latest_or_read(facts, read))?;
         if facts.is_data {
-            self.page_offset = Some(facts.offset);
-            if (self.has_byte_arrays() || self.levels[0] > 0) && !self.skips_all_of(&page) {
+            (self.page_offset, self.skippable) = (Some(facts.offset), None);
+            if (self.has_byte_arrays() || self.levels[0] > 0) && !self.skips_all_of(&page, facts.offset) {
                 self.charges.retire(self.page_charge.replace(charge));
             }
         } else {
@@ -334,9 +341,10 @@ impl CheckedPages {
     }
 
     /// Returns whether the next data page has only skipped rows. The decoder must read a version 1 page to skip it.
-    fn skips_all_of(&mut self, page: &Page) -> bool {
+    fn skips_all_of(&mut self, page: &Page, offset: u64) -> bool {
         let (Page::DataPage { buf, num_values, .. }, 1..) = (page, self.skipped_rows) else { return false };
-        let begun = page_records(buf.get(4..).unwrap_or_default(), self.levels[0], (*num_values).into()).begun;
+        let count = || self.records(buf.get(4..).unwrap_or_default(), *num_values);
+        let begun = self.charges.kept.records(offset).or_else(count).map_or(u64::MAX, |records| records.begun);
         let is_skipped = begun <= self.skipped_rows;
         self.skipped_rows = self.skipped_rows.saturating_sub(begun);
         is_skipped
@@ -394,7 +402,7 @@ impl CheckedPages {
         // Charge the larger of the declared and the actual length, because the declared size of an uncompressed page is
         // never verified.
         charge.shrink_to(offsets.saturating_add(bytes.max(page.buffer().len() as u64)));
-        let expanded = self.check(&page)?.saturating_add(self.wrap_deltas(&mut page)?);
+        let expanded = self.check(&page, facts.offset)?.saturating_add(self.wrap_deltas(&mut page)?);
         charges.memory.fit_decoded(facts.size.into(), expanded);
         charges.granted(charges.memory.grow(&mut charge, expanded))?;
         let charge = Arc::new(charge);
@@ -488,7 +496,7 @@ impl CheckedPages {
     }
 
     /// Checks a decompressed page. Returns the additional bytes that decoding its rows needs.
-    fn check(&self, page: &Page) -> Result<u64> {
+    fn check(&self, page: &Page, offset: u64) -> Result<u64> {
         match page {
             Page::DictionaryPage { buf, num_values, .. } => {
                 // Every dictionary value takes at least one byte. Only booleans are smaller, and they are never
@@ -501,8 +509,11 @@ impl CheckedPages {
             Page::DataPage { buf, num_values, encoding, .. } => {
                 let values = after_levels(buf, self.levels)?;
                 check_values(*encoding, values.clone(), *num_values)?;
-                let repetition = buf.get(4..).unwrap_or_default();
-                self.expanded(*encoding, repetition, &values, *num_values)
+                let records = self.records(buf.get(4..).unwrap_or_default(), *num_values);
+                if let (Some(records), Some(_)) = (records, &self.shared_rows) {
+                    self.charges.kept.keep_records(offset, records);
+                }
+                self.expanded(*encoding, records, &values, *num_values)
             }
             Page::DataPageV2 { buf, num_values, encoding, rep_levels_byte_len, def_levels_byte_len, .. } => {
                 let levels = (*rep_levels_byte_len as usize).saturating_add(*def_levels_byte_len as usize);
@@ -511,21 +522,26 @@ impl CheckedPages {
                 }
                 let values = buf.slice(levels..);
                 check_values(*encoding, values.clone(), *num_values)?;
-                self.expanded(*encoding, buf, &values, *num_values)
+                self.expanded(*encoding, self.records(buf, *num_values), &values, *num_values)
             }
         }
     }
 
+    /// Returns what the `repetition` levels of `count` values say, if the column is nested and they are intact.
+    fn records(&self, repetition: &[u8], count: u32) -> Option<PageRecords> {
+        if self.levels[0] > 0 { page_records(repetition, self.levels[0], count.into()) } else { None }
+    }
+
     /// Returns an upper bound on the memory that decoding one batch needs in addition to the page itself. Nested
     /// columns need extra memory, and so do strings that are stored as a difference from the previous string.
-    fn expanded(&self, encoding: Encoding, repetition: &[u8], values: &[u8], count: u32) -> Result<u64> {
+    fn expanded(&self, encoding: Encoding, records: Option<PageRecords>, values: &[u8], count: u32) -> Result<u64> {
         if encoding == Encoding::PLAIN {
             self.check_int96(values)?;
         }
         let (count, rows) = (u64::from(count), self.charges.batch_rows);
         let at_once = match self.levels[0] {
             0 => count.min(rows),
-            level => page_records(repetition, level, count).longest.saturating_mul(rows).min(count),
+            _ => records.map_or(count, |records| records.longest.saturating_mul(rows).min(count)),
         };
         let nested = if self.levels[0] == 0 { 0 } else { self.value_bytes + LEVEL_BYTES };
         // The delta decoders keep the lengths of all strings of a page in memory, which takes `length_bytes` per
@@ -638,13 +654,20 @@ impl PageReader for CheckedPages {
         } else if let PageLayout::V2 { rows, .. } = facts.layout()? {
             Some(rows as usize)
         } else {
-            None
+            self.skippable.and_then(|pages| facts.is_data.then_some(pages.ended as usize))
         };
         Ok(Some(PageMetadata { num_rows, num_levels, is_dict: !facts.is_data }))
     }
 
     fn skip_next_page(&mut self) -> Result<()> {
-        self.deferred = self.ahead.pop_front().filter(|facts| !facts.is_data).or(self.deferred.take());
+        if let Some(dictionary) = self.ahead.pop_front_if(|facts| !facts.is_data) {
+            self.deferred = Some(dictionary);
+        } else if let Some(pages) = self.skippable.take() {
+            self.ahead.drain(..pages.count);
+            self.skipped_rows -= pages.begun;
+        } else {
+            self.ahead.pop_front();
+        }
         Ok(())
     }
 
