@@ -262,19 +262,25 @@ impl Job {
     fn cuttable_rows(&self) -> u64 {
         let gap_end = self.taken_ahead.keys().next().map_or(self.end_row(), |&next| next.min(self.end_row()));
         let granule = self.plan.granule;
-        let mut rows = gap_end.saturating_sub(self.cursor);
+        // Recovered shards may have ended early, inside a granule. The next shard then only completes that granule.
+        let passed = self.cursor % granule;
+        let start = self.cursor - passed;
+        let mut rows = gap_end.saturating_sub(start);
+        if passed > 0 {
+            rows = rows.min(granule);
+        }
         if gap_end == self.rows_known && !self.rows_final {
             // Exclude a trailing partial granule from the shard, since more rows may arrive.
             rows -= rows % granule;
         }
-        let window_rows = self.window.saturating_sub(self.cursor);
+        let window_rows = self.window.saturating_sub(start);
         if rows > window_rows {
             let whole = window_rows - window_rows % granule;
             // A backpressure window that is smaller than a granule must not stall the job.
             let is_lowest = || self.shards.first_key_value().is_none_or(|(&lowest, _)| lowest > self.cursor);
-            rows = if whole == 0 && window_rows > 0 && is_lowest() { rows.min(granule) } else { whole };
+            rows = if whole == 0 && window_rows > passed && is_lowest() { rows.min(granule) } else { whole };
         }
-        rows
+        rows.saturating_sub(passed)
     }
 
     /// Returns whether the job can lease a shard that is not quarantined.
