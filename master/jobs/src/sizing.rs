@@ -156,7 +156,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     let unit_rows = program.unit_rows();
     let granule = match (&spec.kind, unit_rows) {
         (JobKind::Eval { .. }, _) => 1,
-        // A Parquet row group can't be split.
+        // A Parquet row group can't be split, and only a shard finds where one of long rows ends early.
         (_, Some(unit)) if program.spec().format == RowFormat::Parquet => match spec.copied_group_rows {
             // A shard writes the row groups that begin in it, so a shard longer than a row group would sometimes get
             // twice the work.

@@ -288,6 +288,10 @@ impl Rows for ColumnarRows<'_> {
         Ok(self.selected.is_some())
     }
 
+    fn has_full_row_group(&self) -> bool {
+        self.writer.as_ref().is_some_and(|charged| charged.writer.has_full_row_group())
+    }
+
     fn finish(&mut self, out: &mut ShardText) -> Result<(), StepError> {
         self.writer.as_mut().map_or(Ok(()), |writer| writer.finish(out))
     }
@@ -418,6 +422,10 @@ impl<R: Rows> Rows for RowsInColumns<R> {
             return writer.keep(bytes, out, |columns| columns.convert_block(block, values));
         }
         writer.write(bytes, out, |writer, out| writer.write_block(block, values, out))
+    }
+
+    fn has_full_row_group(&self) -> bool {
+        self.writer.as_ref().is_some_and(|charged| charged.writer.has_full_row_group())
     }
 
     fn finish(&mut self, out: &mut ShardText) -> Result<(), StepError> {

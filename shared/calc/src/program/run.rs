@@ -379,6 +379,10 @@ pub(super) trait Rows {
     }
     /// Renders the rows of the block that was filled last.
     fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError>;
+    /// Returns whether the output's Parquet row group ends with the last block, because of its size.
+    fn has_full_row_group(&self) -> bool {
+        false
+    }
     /// Flushes buffered output after the last block.
     fn finish(&mut self, _out: &mut ShardText) -> Result<(), StepError> {
         Ok(())
@@ -638,9 +642,10 @@ impl<'a> Shard<'a> {
                 if self.spec.format == RowFormat::Arrow && block.first_row == self.task.range.start {
                     self.out.reserve_blocks((self.task.range.end - block.first_row) / BLOCK_ROWS);
                 }
-                // A Parquet shard never ends early, because a row group can't be split.
-                if self.out.is_long() && self.spec.format != RowFormat::Parquet {
-                    rows_left = self.task.range.end - (block.first_row + len);
+                // A Parquet shard ends at every full row group and nowhere else, so that its files depend only on the
+                // rows.
+                if rows.has_full_row_group() || (self.out.is_long() && self.spec.format != RowFormat::Parquet) {
+                    rows_left = range.end.saturating_sub(block.first_row + len);
                     break;
                 }
             } else if self.reducers.as_mut().is_some_and(|reducers| reducers.ends_shard(self.task.memory)) {

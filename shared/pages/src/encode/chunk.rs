@@ -162,6 +162,11 @@ impl ChunkWriter {
         self.pages.iter().map(|page| HEADER_BYTES_MAX + page.compressed_size()).sum()
     }
 
+    /// Returns the approximate size of the chunk so far. Unlike its memory, that does not depend on allocations.
+    pub fn encoded_bytes(&self) -> usize {
+        self.pages_bytes() + self.values.dictionary.len() + self.values.plain.len()
+    }
+
     /// Returns the approximate size of the writer's buffers.
     pub fn memory_bytes(&self) -> usize {
         let EncodedValues { dictionary, entries, indexes, plain, .. } = &self.values;

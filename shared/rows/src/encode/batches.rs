@@ -21,8 +21,6 @@ use std::io::{self, Write};
 
 /// Rendered text is written in chunks of this many bytes. The chunk size grows if a single row is longer.
 const TEXT_BYTES: usize = 1 << 20;
-/// A Parquet row group is closed early once its buffered data reaches this many bytes.
-const ROW_GROUP_BYTES_MAX: u64 = 128 << 20;
 /// The end-of-stream marker of an Arrow IPC stream. A job's results omit it, so it is appended for decoding.
 const END_OF_STREAM: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
 
@@ -211,17 +209,10 @@ pub(super) fn columnar_writer(
     ColumnarWriter::new(format, columns).map_err(unconvertible)?.ok_or_else(|| unconvertible("the format is text"))
 }
 
-/// Writes `encoded` to `out`. Also closes and writes the current row group, if `is_last` is set or the group has grown
-/// too large.
-pub(super) fn write_encoded(
-    writer: &mut ColumnarWriter,
-    mut encoded: Vec<u8>,
-    is_last: bool,
-    out: &mut dyn Write,
-) -> io::Result<()> {
-    if is_last || writer.buffered_bytes() >= ROW_GROUP_BYTES_MAX {
-        writer.finish(&mut encoded).map_err(unconvertible)?;
-    }
+/// Writes the rows that `writer` still buffers to `out`.
+pub(super) fn write_rest(writer: &mut ColumnarWriter, out: &mut dyn Write) -> io::Result<()> {
+    let mut encoded = Vec::new();
+    writer.finish(&mut encoded).map_err(unconvertible)?;
     out.write_all(&encoded)
 }
 
@@ -305,7 +296,7 @@ impl BatchSink for Rendered {
             BatchWriter::Parquet(writer) => {
                 let mut encoded = Vec::new();
                 writer.write_batch(first_row, batch, &rows, &mut encoded).map_err(unconvertible)?;
-                write_encoded(writer, encoded, false, out)
+                out.write_all(&encoded)
             }
             BatchWriter::Arrow(writer) => {
                 compacted(batch).and_then(|batch| writer.write(&batch)).map_err(unconvertible)?;
@@ -316,7 +307,7 @@ impl BatchSink for Rendered {
 
     fn end(&mut self, out: &mut dyn Write) -> io::Result<()> {
         match &mut self.writer {
-            Some(BatchWriter::Parquet(writer)) => write_encoded(writer, Vec::new(), true, out),
+            Some(BatchWriter::Parquet(writer)) => write_rest(writer, out),
             _ => Ok(()),
         }
     }

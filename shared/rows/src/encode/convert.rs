@@ -1,7 +1,7 @@
 //! Converts the stored rows of a job to another row format, with the readers and renderers that workers use.
 
 use super::batches::{
-    Rendered, all_columns, all_rows, columnar_writer, from_arrow, from_parquet, render_text, write_encoded,
+    Rendered, all_columns, all_rows, columnar_writer, from_arrow, from_parquet, render_text, write_rest,
 };
 use super::error::unconvertible;
 use super::fields::Fields;
@@ -206,7 +206,7 @@ impl BlockWriter {
             Self::Columnar(writer) => {
                 let mut encoded = Vec::new();
                 writer.write_block(block, &rows, &mut encoded).map_err(unconvertible)?;
-                write_encoded(writer, encoded, false, out)
+                out.write_all(&encoded)
             }
         }
     }
@@ -248,7 +248,7 @@ impl TextRows {
         self.unread.drain(..taken);
         self.read_at_bytes = READ_BYTES.max(2 * self.unread.len());
         match writer {
-            BlockWriter::Columnar(writer) if is_last => write_encoded(writer, Vec::new(), true, out),
+            BlockWriter::Columnar(writer) if is_last => write_rest(writer, out),
             _ => Ok(()),
         }
     }

@@ -116,6 +116,11 @@ impl ColumnarWriter {
         }
     }
 
+    /// Returns whether the current Parquet row group is so large that it ends with the current block.
+    pub fn has_full_row_group(&self) -> bool {
+        matches!(&self.encoder, RowEncoder::Parquet(groups) if groups.is_full())
+    }
+
     /// Appends the shard's remaining buffered rows.
     ///
     /// # Errors

@@ -1,8 +1,8 @@
 //! Output as Parquet: workers encode whole row groups, and the writer of the file concatenates them.
 //!
-//! A row group has the rows between two multiples of [`group_rows`], whichever worker encodes it, so that the file does
-//! not depend on shards. In transit, each group is a part: a small Parquet file prefixed with its length. A part
-//! without rows comes first, and names the columns.
+//! A row group ends at each multiple of [`group_rows`], and after a block that takes it to [`GROUP_BYTES`]. Shards begin
+//! only where a group ends, so the file does not depend on them. In transit, each group is a part: a small Parquet file
+//! prefixed with its length. A part without rows comes first, and names the columns.
 
 use super::footer::{FooterWriter, MAGIC, chunk_range};
 use super::row_group::RowGroupWriter;
@@ -30,10 +30,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Maximum number of blocks per row group, which applies to tables with few columns. It gives as many rows as DuckDB's
-/// row groups have, and few enough that a group of long rows fits in a worker's memory.
+/// row groups have.
 const GROUP_BLOCKS_MAX: u64 = 30;
 /// Maximum number of cells per row group, so tables with more columns have smaller groups.
 const GROUP_CELLS_MAX: u64 = 8 * 1024 * 1024;
+/// The encoded size at which a row group is full, so that a group of long rows fits in a worker's memory.
+const GROUP_BYTES: usize = 64 << 20;
 /// Size of each part's length prefix.
 const LENGTH_BYTES: usize = 8;
 /// Maximum size of a part. A larger length prefix is taken as corruption.
@@ -143,6 +145,8 @@ pub(super) struct ParquetGroups {
     /// The writer of the current row group. `end` is the row after that group.
     group: Option<RowGroupWriter>,
     end: u64,
+    /// The first row of the last block, which may be written in several batches.
+    block_start: u64,
 }
 
 impl ParquetGroups {
@@ -151,7 +155,7 @@ impl ParquetGroups {
         // Drop the schema's metadata here, because only the output's header (its first part, without rows) carries the
         // metadata.
         let schema = Arc::new(Schema::new(schema.fields().clone()));
-        Self { schema, group_rows, group: None, end: 0 }
+        Self { schema, group_rows, group: None, end: 0, block_start: 0 }
     }
 
     /// Returns the first bytes of the output: a length-prefixed Parquet file that has the schema but no rows.
@@ -165,7 +169,8 @@ impl ParquetGroups {
 
     /// Adds the rows of a block that begins with `first_row`.
     pub(super) fn write(&mut self, first_row: u64, batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
-        if first_row >= self.end {
+        let begins_block = std::mem::replace(&mut self.block_start, first_row) != first_row;
+        if first_row >= self.end || (begins_block && self.is_full()) {
             self.finish(out)?;
             self.end = (first_row / self.group_rows + 1) * self.group_rows;
         }
@@ -177,6 +182,10 @@ impl ParquetGroups {
             none => none.insert(RowGroupWriter::new(&self.schema, Codec::Snappy)?),
         };
         group.write(batch)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.group.as_ref().is_some_and(|group| group.encoded_bytes() >= GROUP_BYTES)
     }
 
     /// Returns the memory used by the current row group.

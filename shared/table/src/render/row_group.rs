@@ -59,6 +59,14 @@ impl RowGroupWriter {
         self.rows
     }
 
+    pub(super) fn encoded_bytes(&self) -> usize {
+        let bytes = |column: &FieldWriter| match column {
+            FieldWriter::Flat(flat) => flat.encoded_bytes(),
+            FieldWriter::Leaves(all) => all.iter().map(ArrowColumnWriter::get_estimated_total_bytes).sum(),
+        };
+        self.columns.iter().map(bytes).sum()
+    }
+
     pub(super) fn memory_bytes(&self) -> u64 {
         let bytes = |column: &FieldWriter| match column {
             FieldWriter::Flat(flat) => flat.memory_bytes(),

@@ -21,7 +21,6 @@ use quipu_net::wire::{Lease, Payload, WorkerCommand};
 use quipu_scheduler::{ResultDigest, SchedulerEvent};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::WorkerId;
-use quipu_spec::job::RowFormat;
 use quipu_spec::stage::Stage;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -74,10 +73,7 @@ impl DispatcherState {
         let is_shared_record = !entry.admitted.has_row_results() && self.ctx.store().is_shared();
         let len_max = if is_shared_record { reducing::SHARED_RECORD_BYTES_MAX } else { SHARD_OUTPUT_BYTES_MAX };
         if len > len_max {
-            let mut message = format!("a shard made {len} bytes of output, over the limit of {len_max}");
-            if entry.admitted.has_row_results() && entry.admitted.spec.format == RowFormat::Parquet {
-                message.push_str("; the rows are too long for Parquet: select fewer columns, or write Arrow");
-            }
+            let message = format!("a shard made {len} bytes of output, over the limit of {len_max}");
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
         // Check that the disk has space for the shard's record. Space for result rows is reserved before they are
