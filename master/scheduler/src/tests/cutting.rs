@@ -88,6 +88,20 @@ fn rows_left_by_an_incomplete_result_become_a_new_shard() {
 }
 
 #[test]
+fn shards_of_a_job_that_was_recovered_inside_a_granule_end_at_granules() {
+    for up_to_row in [27, 95, u64::MAX] {
+        let mut fixture = Fixture::new();
+        let plan = JobPlan { up_to_row, ..plan(1_000) };
+        fixture.step(SchedulerEvent::JobRecovered { job: JOB, plan, done: done(&[(0, 25)], 1, None) });
+        let first = leases(&fixture.join(1, 1, 1))[0];
+        assert_eq!((first.first_row, first.rows), (25, 5));
+        let later = leases(&fixture.complete(first));
+        assert_eq!(later.is_empty(), up_to_row == 27);
+        assert!(later.iter().all(|sent| sent.first_row == 30 && sent.rows % 10 == 0));
+    }
+}
+
+#[test]
 fn slower_worker_gets_smaller_shards() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000_000));

@@ -231,3 +231,60 @@ fn record_batches_are_dropped_after_their_rows() {
     assert_eq!(most / (3 * BLOCK_ROWS * 100), 1, "{most} bytes");
     assert_eq!(last, 0);
 }
+
+/// Returns a file with one column of these lists, in version 1 pages of `page_values` that may end inside a list.
+fn split_lists(lists: &[Vec<i64>], page_values: usize) -> Bytes {
+    let cells = lists.iter().flat_map(|list| list.iter().enumerate().map(|(at, value)| (u8::from(at > 0), *value)));
+    let (cells, mut pages) = (Vec::from_iter(cells), TrackedWrite::new(Vec::new()));
+    for own in cells.chunks(page_values) {
+        // Each level is a run of its own.
+        let length = (2 * own.len() as u32).to_le_bytes();
+        let mut body = Vec::from_iter(length.into_iter().chain(own.iter().flat_map(|(level, _)| [2, *level])));
+        body.extend(length.into_iter().chain([2, 1].repeat(own.len())));
+        body.extend(own.iter().flat_map(|(_, value)| value.to_le_bytes()));
+        let (len, num_values) = (body.len(), own.len() as u32);
+        let (encoding, def_level_encoding, rep_level_encoding) = (Encoding::PLAIN, Encoding::RLE, Encoding::RLE);
+        let (buf, statistics) = (body.into(), None);
+        let page = Page::DataPage { buf, num_values, encoding, def_level_encoding, rep_level_encoding, statistics };
+        SerializedPageWriter::new(&mut pages).write_page(CompressedPage::new(page, len)).unwrap();
+    }
+    let types = Arc::new(parse_message_type("message m { repeated int64 l; }").unwrap());
+    let chunk = ColumnChunkMetaData::builder(SchemaDescriptor::new(Arc::clone(&types)).column(0))
+        .set_encodings(vec![Encoding::PLAIN, Encoding::RLE])
+        .set_num_values(cells.len() as i64)
+        .set_total_compressed_size(pages.bytes_written() as i64)
+        .set_total_uncompressed_size(pages.bytes_written() as i64);
+    let mut writer = SerializedFileWriter::new(Vec::new(), types, Arc::default()).unwrap();
+    let mut group = writer.next_row_group().unwrap();
+    let pages = Bytes::from(pages.into_inner().unwrap());
+    group.append_column(&pages, closed_chunk(chunk.build().unwrap(), lists.len() as u64)).unwrap();
+    group.close().unwrap();
+    writer.into_inner().unwrap().into()
+}
+
+#[test]
+fn nested_pages_that_an_earlier_shard_has_counted_are_not_read() {
+    const SHARDS: u64 = 12;
+    // The lists end with their pages, or inside them, or span several pages at the start of a shard.
+    let lengths: [fn(u64) -> u64; 3] =
+        [|_| 4, |row| 1 + row * 7919 % 9, |row| if (row + 1) % BLOCK_ROWS < 2 { 10_000 } else { 3 }];
+    for length in lengths {
+        let list = |row| Vec::from_iter((0..length(row)).map(|at| (row << 20 | at) as i64));
+        let lists = Vec::from_iter((0..SHARDS * BLOCK_ROWS).map(list));
+        let bytes = split_lists(&lists, 4_096);
+        let source = Arc::new(RecordingFile(bytes.clone(), Mutex::default()));
+        let file = ColumnarFile::open(TableFormat::Parquet, Source::Ranges(source.clone())).unwrap();
+        let (memory, kept) = (RunMemory::new(ByteBudget::new("memory", 64 << 20)), Arc::default());
+        for shard in [0, 1, 2, 5, 4, 3, 11, 6, 7, 8, 9, 10] {
+            let rows = shard * BLOCK_ROWS..(shard + 1) * BLOCK_ROWS;
+            let (expected, decode) = (&lists[rows.start as usize..rows.end as usize], Decode::AllTyped);
+            let request = RowsRequest { wanted: &[], decode, kept: None, whole_blocks: true, rows, predicates: &[] };
+            let mut reader = file.read(&schema(&bytes), request, &memory, &kept).unwrap();
+            let batch = reader.next_block(&mut Block::default()).unwrap().unwrap();
+            let values = |list: ArrayRef| list.as_primitive::<Int64Type>().values().to_vec();
+            assert!(Vec::from_iter(batch.column(0).as_list::<i32>().iter().flatten().map(values)) == expected);
+        }
+        let pages = lists.concat().len().div_ceil(4_096);
+        assert!((pages..3 * pages).contains(&source.1.lock().len()), "{} of {pages}", source.1.lock().len());
+    }
+}

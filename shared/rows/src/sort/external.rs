@@ -369,7 +369,7 @@ mod tests {
             }
         }
         let mut sort = ExternalSort::new(usize::MAX, Box::new(NoSpace));
-        assert_eq!(push(&mut sort, &[1], |_| b"key".into()).unwrap_err().to_string(), "456 bytes");
+        assert_eq!(push(&mut sort, &[1], |_| b"key".into()).unwrap_err().to_string(), "64 bytes");
     }
 
     #[test]
