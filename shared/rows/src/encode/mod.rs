@@ -14,6 +14,7 @@ mod encoder;
 mod error;
 mod fields;
 mod outcomes;
+mod primitive_lists;
 mod reductions;
 mod selection;
 mod sheet;

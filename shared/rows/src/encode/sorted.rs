@@ -1,11 +1,12 @@
 //! Converts record batches to the forms in which they are sorted. Keys have Arrow's row format, whose bytes compare as
 //! their values do.
 
+use super::primitive_lists::{bytes_to_lists, lists_to_bytes, primitive_items};
 use crate::sort::{SortRows, binary_array, is_flat};
 use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, RecordBatch, make_array};
 use arrow_row::{RowConverter, Rows, SortField};
-use arrow_schema::{Schema, SchemaRef};
+use arrow_schema::{ArrowError, DataType, Schema, SchemaRef};
 use quipu_calc::program::{KeyEncoder, numeric_keys, sort_column};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::SortKey;
@@ -23,9 +24,49 @@ pub(super) struct RowCodec {
     stringified: Vec<usize>,
     written: Vec<usize>,
     cells: RowConverter,
-    /// For each written column that is not flat, the converter of its values to bytes.
-    packers: Vec<Option<RowConverter>>,
+    /// The flat form of each written column.
+    forms: Vec<FlatForm>,
     types: SchemaRef,
+}
+
+/// How a column is made [flat](is_flat).
+enum FlatForm {
+    Unchanged,
+    /// Lists of this type become bytes.
+    PrimitiveLists(DataType),
+    Rows(RowConverter),
+}
+
+impl FlatForm {
+    fn new(ty: DataType) -> Result<Self, ArrowError> {
+        match ty {
+            ty if is_flat(&ty) => Ok(Self::Unchanged),
+            ty if primitive_items(&ty).is_some() => Ok(Self::PrimitiveLists(ty)),
+            ty => RowConverter::new(vec![SortField::new(ty)]).map(Self::Rows),
+        }
+    }
+
+    fn flatten(&self, column: ArrayRef) -> Result<ArrayRef, ArrowError> {
+        Ok(match self {
+            Self::Unchanged => column,
+            Self::PrimitiveLists(_) => Arc::new(lists_to_bytes(&column)),
+            Self::Rows(converter) => Arc::new(binary_array(converter.convert_columns(&[column])?)),
+        })
+    }
+
+    fn unflatten(&self, column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+        match self {
+            // Drop the null bitmap if the column has no nulls. Whether such a bitmap is present depends on the
+            // neighbouring rows, and must not affect the encoding.
+            Self::Unchanged => Ok(make_array(column.to_data())),
+            Self::PrimitiveLists(ty) => bytes_to_lists(column.as_binary(), ty),
+            Self::Rows(converter) => {
+                let parser = converter.parser();
+                let rows = column.as_binary::<i64>().iter().flatten().map(|row| parser.parse(row));
+                Ok(converter.convert_rows(rows)?.remove(0))
+            }
+        }
+    }
 }
 
 type RowSink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
@@ -49,9 +90,9 @@ impl RowCodec {
         let fields = written.iter().zip(decoded);
         let fields = fields.map(|(at, column)| types.field(*at).clone().with_data_type(column.data_type().clone()));
         let types = Arc::new(Schema::new_with_metadata(Vec::from_iter(fields), types.metadata().clone()));
-        let packer = |ty| (!is_flat(&ty)).then(|| RowConverter::new(vec![SortField::new(ty)])).transpose();
-        let packers = written.iter().map(type_of).map(packer).collect::<Result<_, _>>().map_err(io::Error::other)?;
-        Ok(Self { key_columns, keys, stringified, written: written.to_vec(), cells, packers, types })
+        let forms =
+            written.iter().map(type_of).map(FlatForm::new).collect::<Result<_, _>>().map_err(io::Error::other)?;
+        Ok(Self { key_columns, keys, stringified, written: written.to_vec(), cells, forms, types })
     }
 
     /// Returns the schema of the sorted batches.
@@ -77,29 +118,16 @@ impl RowCodec {
 
     /// Returns a batch's encoded sort keys and its output columns. Columns that are not flat are packed as bytes.
     pub(super) fn flatten(&self, batch: &RecordBatch) -> io::Result<SortRows> {
-        let flat = |(index, packer): (&usize, &Option<RowConverter>)| -> io::Result<ArrayRef> {
-            let column = Arc::clone(batch.column(*index));
-            let Some(packer) = packer else { return Ok(column) };
-            Ok(Arc::new(binary_array(packer.convert_columns(&[column]).map_err(io::Error::other)?)))
-        };
-        let columns = self.written.iter().zip(&self.packers).map(flat).collect::<io::Result<_>>()?;
+        let flat = |(index, form): (&usize, &FlatForm)| form.flatten(Arc::clone(batch.column(*index)));
+        let columns = self.written.iter().zip(&self.forms).map(flat).collect::<Result<_, _>>();
+        let columns = columns.map_err(io::Error::other)?;
         Ok(SortRows { keys: binary_array(self.keys(batch)?), columns })
     }
 
     /// Converts the columns of [`Self::flatten`] to a batch of [`Self::types`].
-    pub(super) fn unflatten(&self, mut columns: Vec<ArrayRef>) -> io::Result<RecordBatch> {
-        for (column, packer) in columns.iter_mut().zip(&self.packers) {
-            let Some(packer) = packer else {
-                // Drop the null bitmap if the column has no nulls. Whether such a bitmap is present depends on the
-                // neighbouring rows, and must not affect the encoding.
-                *column = make_array(column.to_data());
-                continue;
-            };
-            let parser = packer.parser();
-            let rows = column.as_binary::<i64>().iter().flatten().map(|row| parser.parse(row));
-            *column = packer.convert_rows(rows).map_err(io::Error::other)?.remove(0);
-        }
-        RecordBatch::try_new(Arc::clone(&self.types), columns).map_err(io::Error::other)
+    pub(super) fn unflatten(&self, columns: Vec<ArrayRef>) -> io::Result<RecordBatch> {
+        let columns: Result<_, _> = self.forms.iter().zip(columns).map(|(form, flat)| form.unflatten(&flat)).collect();
+        columns.and_then(|columns| RecordBatch::try_new(Arc::clone(&self.types), columns)).map_err(io::Error::other)
     }
 
     /// Calls `emit` with batches of the rows that `source` yields.
