@@ -87,7 +87,8 @@ impl ParquetRows {
         let batch_rows = if whole_blocks {
             BLOCK_ROWS
         } else {
-            part_of_block((ROW_BYTES_AT_ONCE / row_bytes).min(rows_at_once(&groups, &leaves)))
+            // All row groups count, so that the batches do not depend on where a shard begins or ends.
+            part_of_block((ROW_BYTES_AT_ONCE / row_bytes).min(rows_at_once(metadata.row_groups(), &leaves)))
         };
         let (memory, kept) = resources;
         // Charge two batches, because the caller may still use one batch while the next is decoded.
@@ -188,13 +189,17 @@ fn nullable(types: &Schema) -> SchemaRef {
 
 /// Returns the number of rows that, on average, hold [`NESTED_VALUES_AT_ONCE`] values of a nested column.
 fn rows_at_once(groups: &[RowGroupMetaData], leaves: &[usize]) -> u64 {
+    let is_nested = |leaf: &usize| {
+        let chunk = groups.first().and_then(|group| group.columns().get(*leaf));
+        chunk.is_some_and(|chunk| chunk.column_descr().max_rep_level() > 0)
+    };
     let chunk_rows = |group: &RowGroupMetaData, leaf: usize| {
-        let chunk = group.columns().get(leaf).filter(|chunk| chunk.column_descr().max_rep_level() > 0)?;
+        let chunk = group.columns().get(leaf)?;
         let (rows, values) = (group.num_rows().cast_unsigned(), chunk.num_values().cast_unsigned());
         Some(NESTED_VALUES_AT_ONCE.saturating_mul(rows) / values.max(1))
     };
-    let rows = groups.iter().flat_map(|group| leaves.iter().filter_map(move |leaf| chunk_rows(group, *leaf)));
-    rows.min().unwrap_or(u64::MAX)
+    let nested = leaves.iter().copied().filter(is_nested);
+    nested.flat_map(|leaf| groups.iter().filter_map(move |group| chunk_rows(group, leaf))).min().unwrap_or(u64::MAX)
 }
 
 /// Presents some row groups to the `parquet` crate as if they were a whole file.

@@ -646,8 +646,7 @@ impl JobProgram {
         Ok(self)
     }
 
-    /// Whether rows must be computed in whole blocks, as reductions and Arrow record batches require. The parts of a
-    /// block depend on the shard's range, so with them a lost run could end at another row when it is computed again.
+    /// Whether rows must be computed in whole blocks, as reductions and Arrow record batches require.
     pub(super) fn needs_whole_blocks(&self) -> bool {
         self.reducers.is_some() || self.spec.format == RowFormat::Arrow
     }

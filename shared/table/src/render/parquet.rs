@@ -34,8 +34,9 @@ use std::sync::Arc;
 const GROUP_BLOCKS_MAX: u64 = 30;
 /// Maximum number of cells per row group, so tables with more columns have smaller groups.
 const GROUP_CELLS_MAX: u64 = 8 * 1024 * 1024;
-/// The encoded size at which a row group is full, so that a group of long rows fits in a worker's memory.
-const GROUP_BYTES: usize = 64 << 20;
+/// The encoded size at which a row group is full. Writing it takes four times as much memory, which a worker with one
+/// slot has by default.
+const GROUP_BYTES: usize = 32 << 20;
 /// Size of each part's length prefix.
 const LENGTH_BYTES: usize = 8;
 /// Maximum size of a part. A larger length prefix is taken as corruption.
