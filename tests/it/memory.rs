@@ -4,7 +4,8 @@
 //! The sizes come from an attack that made a single-slot embedded cluster use 2.7 GB, and a worker 3.6 GB.
 
 use crate::support::command::{self, DEADLINE, Ran};
-use crate::support::{Cluster, wait_for};
+use crate::support::disk::SmallDisk;
+use crate::support::{Cluster, incompressible_table, wait_for};
 use arrow_array::types::Int32Type;
 use arrow_array::{ArrayRef, DictionaryArray, Int32Array, RecordBatch, StringArray};
 use arrow_ipc::writer::FileWriter;
@@ -169,6 +170,24 @@ fn full_sort_stays_within_the_configured_memory() {
 }
 
 #[test]
+fn sort_spills_to_the_configured_directory() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = SmallDisk::mount(dir.path(), "64k") else { return };
+    let path = dir.path().join("in.csv");
+    std::fs::write(&path, incompressible_table(800, 30_000)).expect("written");
+    let sort = |spill_dir: &Path| {
+        let mut sort = command::quipu(&["map", text(&path), "--sort", "note", "--slots", "1", "--quiet"]);
+        sort.env("QUIPU_WORKER__MEMORY_BYTES_MAX", "100000000").env("QUIPU_WORKER__SPILL_DIR", spill_dir);
+        measured(sort.spawn().expect("start quipu"))
+    };
+    let (_, full, _) = sort(&disk.path);
+    assert_eq!(full.code, Some(70));
+    assert!(full.err.contains(text(&disk.path)) && full.err.contains("worker.spill_dir"), "{}", full.err);
+    let (_, ran, bytes) = sort(dir.path());
+    assert_eq!((ran.code, bytes), (Some(0), 5 + 800 * 30_000), "{}", ran.err);
+}
+
+#[test]
 fn dictionary_encoded_text_is_evaluated_once() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dictionary(dir.path(), 50_000);
@@ -210,20 +229,13 @@ fn default_memory_of_an_embedded_job_grows_for_a_window_partition() {
 }
 
 #[test]
-fn default_memory_of_an_embedded_job_grows_for_an_output_row_group() {
+fn long_rows_are_written_as_parquet_within_the_memory_of_one_slot() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let (path, out, mut state) = (dir.path().join("in.csv"), dir.path().join("out.parquet"), 1_u64);
-    let mut letter = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        char::from(b'a' + ((state >> 33) % 26) as u8)
-    };
-    // The rows repeat too rarely for a dictionary or for Snappy.
-    let rows = String::from_iter((1..=2_000 * 800).map(|at| if at % 800 == 0 { '\n' } else { letter() }));
-    std::fs::write(&path, "note\n".to_owned() + &rows.repeat(60)).expect("written");
+    let (path, out) = (dir.path().join("in.csv"), dir.path().join("out.parquet"));
+    std::fs::write(&path, incompressible_table(800, 120_000)).expect("written");
     let args = ["map", text(&path), "--where", "true", "-o", text(&out)];
     let limited = crate::support::quipu().args(args).env("QUIPU_WORKER__MEMORY_BYTES_MAX", "268435456").output();
-    assert_eq!(limited.expect("runs").status.code(), Some(65));
-    embedded("1", &args).1.ok();
+    assert_eq!(limited.expect("runs").status.code(), Some(0));
     let lengths = embedded("1", &["map", "len(note)", text(&out), "--reduce", "sum", "-O", "plain"]);
     assert_eq!(lengths.1.ok(), format!("{}\n", 120_000 * 799));
 }

@@ -338,3 +338,16 @@ pub(crate) fn logged_in(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<Str
     found.sort();
     found
 }
+
+/// Returns a CSV table whose column `note` has lines of `line_bytes`. `rows` is a multiple of 2,000. The lines repeat
+/// too rarely for a dictionary or for Snappy.
+pub(crate) fn incompressible_table(line_bytes: usize, rows: usize) -> String {
+    let mut state = 1_u64;
+    let mut letter = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        char::from(b'a' + ((state >> 33) % 26) as u8)
+    };
+    let lines =
+        String::from_iter((1..=2_000 * line_bytes).map(|at| if at % line_bytes == 0 { '\n' } else { letter() }));
+    "note\n".to_owned() + &lines.repeat(rows / 2_000)
+}

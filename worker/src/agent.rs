@@ -67,6 +67,8 @@ impl AgentState {
                         let _ = executor.cast(ExecutorMessage::Execute(Box::new(task)));
                     }
                 }
+                // The write ends before more chunks are requested, so a slow disk slows the transfer.
+                CoreEffect::Spill(input, chunk) => input.append(&self.exchange.store, &chunk),
                 CoreEffect::Leave => {
                     self.left.send_replace(true);
                 }

@@ -1,5 +1,6 @@
 //! The work of an executor: one attempt at one shard.
 
+use crate::exchange::spilled_input::SpilledInput;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_calc::lookup::LoadedLookup;
@@ -121,6 +122,8 @@ impl OpenJob {
 #[derive(Clone, Debug)]
 pub enum TaskInput {
     Here(ProgramInput),
+    /// Pulled bytes in a file, which the executor maps.
+    Spilled(Arc<SpilledInput>),
     /// A range of a file, which the executor opens because that may block.
     File(FileRange),
     /// A shard of the index stage.

@@ -18,6 +18,7 @@ use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobSpec, OnError};
 use std::fs::File;
 use std::io::{self, BufReader, Seek, Write};
+use std::path::{Path, PathBuf};
 
 /// The most bytes that are passed to the output's encoder at once.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -49,13 +50,13 @@ pub(crate) async fn run(
             attempt = before;
         }
     }
-    let Attempt { mut job, failure, spool, unfinished, .. } = attempt;
+    let Attempt { mut job, failure, spool, unfinished, spill_dir, .. } = attempt;
     failure.map_or(Ok(()), Err)?;
     job.state = JobState::Succeeded;
     runner::warn_of_failed_rows(session, &job);
     session.ui.check_strict()?;
     let output = EncodedOutput { encoder, out, signals: &session.signals, has_failed: false };
-    let replayed = output.write_rows(spool, unfinished);
+    let replayed = output.write_rows(spool, unfinished, spill_dir.as_deref());
     if session.signals.has_arrived() {
         return Err(runner::interrupted());
     }
@@ -74,9 +75,12 @@ fn attribute_sort_key(session: &Session, spec: &JobSpec, failure: Failure) -> Fa
     Failure { is_from_client: failure.is_from_client || is_sort_key_error, ..failure }
 }
 
-fn temporary_file_failure(error: &io::Error) -> Failure {
-    let file = format!("a temporary file in {}", std::env::temp_dir().display());
-    Failure::write(error, &file).hint("set TMPDIR to a directory with enough free space")
+/// Returns the failure for a file in `spill_dir`, or else in the temporary directory.
+fn temporary_file_failure(error: &io::Error, spill_dir: Option<&Path>) -> Failure {
+    let temporary = std::env::temp_dir();
+    let (directory, setting) = spill_dir.map_or((&*temporary, "TMPDIR"), |path| (path, "worker.spill_dir"));
+    let failure = Failure::write(error, &format!("a temporary file in {}", directory.display()));
+    failure.hint(format!("set {setting} to a directory with enough free space"))
 }
 
 /// Writes to a destination through its encoder. Writes fail after Ctrl-C, which interrupts a long merge or copy.
@@ -90,13 +94,18 @@ struct EncodedOutput<'a> {
 
 impl EncodedOutput<'_> {
     /// Writes the contents of `spool`, and then the rows that the encoder `unfinished` still holds.
-    fn write_rows(mut self, mut spool: File, unfinished: Option<Box<dyn Encoder>>) -> Result<(), Failure> {
+    fn write_rows(
+        mut self,
+        mut spool: File,
+        unfinished: Option<Box<dyn Encoder>>,
+        spill_dir: Option<&Path>,
+    ) -> Result<(), Failure> {
         let copied =
             spool.rewind().and_then(|()| io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, spool), &mut self));
         match copied.and_then(|_| unfinished.map_or(Ok(()), |mut window| window.finish(&mut self))) {
             Ok(()) => self.encoder.finish(self.out).map_err(|error| self.out.failure(&error)),
             Err(error) if self.has_failed => Err(self.out.failure(&error)),
-            Err(error) => Err(selection_failure(&error)
+            Err(error) => Err(selection_failure(&error, spill_dir)
                 .unwrap_or_else(|| Failure::new(Exit::Internal, format!("sort and limit the rows: {error}")))),
         }
     }
@@ -117,8 +126,8 @@ impl Write for EncodedOutput<'_> {
 }
 
 /// Returns the failure for an error in sorting or limiting rows, unless the job's results caused it.
-fn selection_failure(error: &io::Error) -> Option<Failure> {
-    let Some(cause) = error.get_ref() else { return Some(temporary_file_failure(error)) };
+fn selection_failure(error: &io::Error, spill_dir: Option<&Path>) -> Option<Failure> {
+    let Some(cause) = error.get_ref() else { return Some(temporary_file_failure(error, spill_dir)) };
     cause.downcast_ref::<CompileError>().map(|error| Failure::usage(error.to_string()).with_code(error.code()))
 }
 
@@ -149,6 +158,8 @@ struct Attempt {
     spool: File,
     /// The encoder that sorts and limits, unless the limit was reached. Sorted rows go from it directly to the output.
     unfinished: Option<Box<dyn Encoder>>,
+    /// The directory to which rows spill, if they are sorted.
+    spill_dir: Option<PathBuf>,
 }
 
 impl Attempt {
@@ -162,19 +173,21 @@ impl Attempt {
         let (mut spec, full) = (spec.clone(), LimitReached::default());
         spec.client_limit = window.row_limit();
         let is_in_memory = session.ui.host.as_ref().is_some_and(|host| host.options.is_in_memory);
-        let spool = scratch_file(is_in_memory).map_err(|error| temporary_file_failure(&error))?;
-        let window = window.encoder_within(&mut spec, &full, session.sort_space());
-        let mut spooled = Spooled { window, full, spool, is_full: false, failure: None };
+        let spool = scratch_file(is_in_memory).map_err(|error| temporary_file_failure(&error, None))?;
+        let space = session.sort_space();
+        let spill_dir = (!window.sort.is_empty()).then(|| space.directory().to_owned());
+        let window = window.encoder_within(&mut spec, &full, space);
+        let mut spooled = Spooled { window, full, spool, spill_dir, is_full: false, failure: None };
         let id = submit(session, spec, key, args).await?;
         let (mut unused, progress) = (Destination::open(None)?, session.ui.progress(false));
         let followed = runner::follow(session, id, &mut spooled, &mut unused, progress, OnInterrupt::Cancel).await;
-        let Spooled { window, is_full, spool, failure, .. } = spooled;
+        let Spooled { window, is_full, spool, spill_dir, failure, .. } = spooled;
         failure.map_or(Ok(()), Err)?;
         let failure = if is_full { None } else { followed.err() };
         let unfinished = (!is_full).then_some(window);
         match failure {
             Some(failure) if failure.exit != Exit::Evaluation => Err(failure),
-            failure => Ok(Self { job: session.service.job(id).await?, failure, is_full, spool, unfinished }),
+            failure => Ok(Self { job: session.service.job(id).await?, failure, is_full, spool, unfinished, spill_dir }),
         }
     }
 }
@@ -185,6 +198,7 @@ struct Spooled {
     window: Box<dyn Encoder>,
     full: LimitReached,
     spool: File,
+    spill_dir: Option<PathBuf>,
     is_full: bool,
     /// An error that this encoder raised itself. It is stored here because the runner would misreport it as an error in
     /// reading the results or writing the output.
@@ -197,7 +211,8 @@ impl Encoder for Spooled {
     }
 
     fn push_shared(&mut self, bytes: Bytes, _out: &mut dyn Write) -> io::Result<()> {
-        self.window.push_shared(bytes, &mut self.spool).inspect_err(|error| self.failure = selection_failure(error))?;
+        let pushed = self.window.push_shared(bytes, &mut self.spool);
+        pushed.inspect_err(|error| self.failure = selection_failure(error, self.spill_dir.as_deref()))?;
         if !self.full.is_set() {
             return Ok(());
         }

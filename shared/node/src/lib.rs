@@ -13,4 +13,5 @@ pub mod objects;
 pub mod private;
 pub mod probe;
 pub mod shared_output;
+pub mod spill;
 pub mod telemetry;

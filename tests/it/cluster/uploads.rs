@@ -165,3 +165,18 @@ fn row_groups_that_span_shards_are_copied_as_in_an_embedded_run() {
         assert!(remote == local, "groups of {group_rows} rows");
     }
 }
+
+#[test]
+fn row_groups_of_long_rows_end_by_size_as_in_an_embedded_run() {
+    use parquet::file::metadata::ParquetMetaDataReader;
+    let cluster = Cluster::start(2);
+    let path = |name: &str| cluster.dir.path().join(name).display().to_string();
+    std::fs::write(path("in.csv"), crate::support::incompressible_table(1_600, 50_000)).expect("written");
+    cluster.output(&["map", "len(note)", &path("in.csv"), "-o", &path("remote.parquet")]);
+    run(&["map", "len(note)", &path("in.csv"), "--slots", "1", "-o", &path("local.parquet")]).ok();
+    let [remote, local] = ["remote.parquet", "local.parquet"].map(|name| std::fs::read(path(name)).expect("an output"));
+    assert!(remote == local);
+    let footer = ParquetMetaDataReader::new().parse_and_finish(&bytes::Bytes::from(local)).expect("a footer");
+    assert_eq!(Vec::from_iter(footer.row_groups().iter().map(|group| group.num_rows())), [24_576, 24_576, 848]);
+    cluster.output(&["job", "verify", "1"]);
+}

@@ -13,6 +13,7 @@ mod outputs;
 
 use outputs::{Finished, Outputs, UNACKNOWLEDGED_BYTES_MAX};
 
+use crate::exchange::spilled_input::SpilledInput;
 use crate::task::{AttemptFailure, JobSink, OpenJob, RunByteCounter, ShardTask, TaskInput};
 use bytes::{Bytes, BytesMut};
 use quipu_calc::program::{ProgramInput, ProgramOutput, RunControl};
@@ -32,13 +33,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// The maximum bytes of a shard's input that a worker loads into memory.
-pub(crate) const SHARD_INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// The maximum bytes of a shard's input that a worker pulls into memory. A larger input is spilled.
+const SHARD_INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The number of progress periods after which an unacknowledged completion is sent again.
 const PERIODS_UNANSWERED_MAX: u32 = 5;
-/// The maximum bytes allocated for a pulled input before its data arrives.
-const INPUT_RESERVED_BYTES_MAX: u64 = 64 << 20;
 
 /// The running time after which a shard counts as long, so that other namespaces may use the spare slots.
 const LONG_SHARD: Duration = Duration::from_millis(250);
@@ -103,6 +102,8 @@ pub(crate) enum CoreEffect {
         slot: Slot,
         task: ShardTask,
     },
+    /// Append a chunk to an input.
+    Spill(Arc<SpilledInput>, Bytes),
     /// The drain is complete, so the worker must leave the cluster.
     Leave,
 }
@@ -118,6 +119,8 @@ struct Queued {
 struct Transfer {
     len: u64,
     asked: u64,
+    received: u64,
+    /// The received bytes, unless they are spilled.
     bytes: BytesMut,
     /// Chunks that arrived out of order, because the master reads concurrently requested chunks in parallel.
     early: BTreeMap<u64, Bytes>,
@@ -336,18 +339,6 @@ impl WorkerCore {
                 }
             }
             WorkerCommand::CloseJob { job } => self.close_job(job, effects),
-            WorkerCommand::LeaseShard { lease, input: ShardInput::Pulled { len }, .. }
-                if len > SHARD_INPUT_BYTES_MAX =>
-            {
-                // The input is too large for every worker. Report a failure, which counts towards the shard's attempt
-                // limit; a rejection would be retried forever.
-                let reason = format!(
-                    "the shard's input of {len} bytes is over the limit of {SHARD_INPUT_BYTES_MAX}; give the \
-                     table by --shared, or write it with smaller row groups"
-                );
-                self.send(WorkerEvent::ShardAccepted(lease), effects);
-                self.send(WorkerEvent::ShardFailed { lease, reason, code: None }, effects);
-            }
             WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace, proof } => {
                 let deadline = deadline_ms.map(|ms| now + Duration::from_millis(ms));
                 if let Some(Err(error)) = self.jobs.get(&lease.job).map(|job| self.lookups.check(&job.spec)) {
@@ -483,9 +474,13 @@ impl WorkerCore {
             ShardInput::Unindexed(range) => (TaskInput::Unindexed(range), None),
             ShardInput::Groups(ranges) => (TaskInput::Groups(ranges), None),
             ShardInput::Pulled { len } => {
-                let bytes = BytesMut::with_capacity(len.min(INPUT_RESERVED_BYTES_MAX) as usize);
-                let transfer = Transfer { len, asked: 0, bytes, early: BTreeMap::new() };
-                (TaskInput::Here(ProgramInput::Records(Bytes::new())), Some(transfer))
+                let (input, bytes) = if len > SHARD_INPUT_BYTES_MAX {
+                    let spilled = SpilledInput::new(job.spec.queue.namespace.clone(), lease.job.owner());
+                    (TaskInput::Spilled(Arc::new(spilled)), BytesMut::new())
+                } else {
+                    (TaskInput::Here(ProgramInput::Records(Bytes::new())), BytesMut::with_capacity(len as usize))
+                };
+                (input, Some(Transfer { len, asked: 0, received: 0, bytes, early: BTreeMap::new() }))
             }
         };
         // Keep all row errors when computing the arguments of window functions, because the job's regular shards report
@@ -516,7 +511,7 @@ impl WorkerCore {
         let connected = self.connected;
         let Some(transfer) = self.transfer_mut(lease) else { return };
         let in_flight_max = (CHUNKS_IN_FLIGHT * CHUNK_BYTES) as u64;
-        while transfer.asked < transfer.len && transfer.asked < transfer.bytes.len() as u64 + in_flight_max {
+        while transfer.asked < transfer.len && transfer.asked < transfer.received + in_flight_max {
             if connected {
                 effects.push(CoreEffect::Send(WorkerEvent::InputWanted { lease, offset: transfer.asked }));
             }
@@ -544,8 +539,9 @@ impl WorkerCore {
     }
 
     fn take_input(&mut self, lease: Lease, offset: u64, bytes: Bytes, effects: &mut Vec<CoreEffect>) {
-        let Some(transfer) = self.transfer_mut(lease) else { return };
-        let expected = transfer.bytes.len() as u64;
+        let Some(queued) = self.queue.iter_mut().find(|queued| queued.task.lease == lease) else { return };
+        let Some(transfer) = &mut queued.transfer else { return };
+        let expected = transfer.received;
         let is_asked_for = (expected..transfer.asked).contains(&offset) && transfer.early.len() < CHUNKS_IN_FLIGHT;
         if bytes.is_empty() || !is_asked_for || offset + bytes.len() as u64 > transfer.len {
             self.queue.retain(|queued| queued.task.lease != lease);
@@ -554,15 +550,17 @@ impl WorkerCore {
             return;
         }
         transfer.early.insert(offset, bytes);
-        while let Some(chunk) = transfer.early.remove(&(transfer.bytes.len() as u64)) {
-            transfer.bytes.extend_from_slice(&chunk);
+        while let Some(chunk) = transfer.early.remove(&transfer.received) {
+            transfer.received += chunk.len() as u64;
+            match &queued.task.input {
+                TaskInput::Spilled(input) => effects.push(CoreEffect::Spill(Arc::clone(input), chunk)),
+                _ => transfer.bytes.extend_from_slice(&chunk),
+            }
         }
-        if (transfer.bytes.len() as u64) < transfer.len {
+        if transfer.received < transfer.len {
             self.pull(lease, effects);
-        } else if let Some(queued) = self.queue.iter_mut().find(|queued| queued.task.lease == lease)
-            && let Some(transfer) = queued.transfer.take()
-        {
-            queued.task.input = TaskInput::Here(ProgramInput::Records(transfer.bytes.freeze()));
+        } else if let (Some(transfer), TaskInput::Here(input)) = (queued.transfer.take(), &mut queued.task.input) {
+            *input = ProgramInput::Records(transfer.bytes.freeze());
         }
     }
 

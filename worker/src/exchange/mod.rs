@@ -2,6 +2,7 @@
 
 mod held;
 mod reader;
+pub mod spilled_input;
 mod store;
 
 pub(crate) use held::HeldWindows;

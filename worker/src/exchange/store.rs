@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use quipu_calc::budget::{ByteBudget, Charge};
 use quipu_net::wire::{RunBytes, RunPart};
 use quipu_node::config::WorkerConfig;
+use quipu_node::spill::temporary_directory_on_disk;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use quipu_spec::stage::StageRun;
@@ -34,20 +35,8 @@ pub struct SpillDirError {
     kind: io::ErrorKind,
 }
 
-/// Returns a temporary directory that is not a `tmpfs`, where spilling would only take more memory.
-fn temporary_directory_on_disk() -> Option<PathBuf> {
-    #[cfg(target_os = "linux")]
-    {
-        use nix::sys::statfs::{TMPFS_MAGIC, statfs};
-        use nix::unistd::{AccessFlags, access};
-        let is_in_memory = |path: &PathBuf| statfs(path).is_ok_and(|mount| mount.filesystem_type() == TMPFS_MAGIC);
-        if is_in_memory(&std::env::temp_dir()) {
-            return Some("/var/tmp".into())
-                .filter(|path| !is_in_memory(path) && access(path, AccessFlags::W_OK).is_ok());
-        }
-    }
-    Some(std::env::temp_dir())
-}
+/// A file that is created by its first write, with its charge against the disk budget. The charge equals its length.
+pub(super) type SpillFile = Option<(Arc<File>, Charge)>;
 
 pub struct RunStore {
     directory: PathBuf,
@@ -63,8 +52,7 @@ struct JobRuns {
     namespace: Namespace,
     /// The disk budget, shared by the jobs of this namespace.
     disk: Arc<ByteBudget>,
-    /// The spill file, with its charge against the disk budget. The charge equals the file's length.
-    spill: Mutex<Option<(Arc<File>, Charge)>>,
+    spill: Mutex<SpillFile>,
     runs: Mutex<BTreeMap<StageRun, Arc<[RunSegment]>>>,
     windows: Mutex<BTreeMap<u8, Arc<HeldWindows>>>,
 }
@@ -139,6 +127,43 @@ impl RunStore {
         Arc::clone(jobs.entry(job).or_insert_with(new))
     }
 
+    /// Appends to a file that counts as spill space of a job, but is freed by its owner.
+    pub(super) fn spill_for(
+        &self,
+        namespace: &Namespace,
+        job: JobId,
+        to: &mut SpillFile,
+        bytes: &[u8],
+    ) -> io::Result<()> {
+        self.spill(&self.job(namespace, job), to, bytes).map(drop)
+    }
+
+    /// Appends to a file. Returns the file and the offset of `bytes`.
+    fn spill(&self, job: &JobRuns, to: &mut SpillFile, bytes: &[u8]) -> io::Result<(Arc<File>, u64)> {
+        let mut append = || {
+            let more = job.disk.charge(bytes.len() as u64).map_err(io::Error::other)?;
+            let (file, charge) = match &mut *to {
+                Some(open) => open,
+                none => {
+                    let file = Arc::new(tempfile::tempfile_in(&self.directory)?);
+                    none.insert((file, job.disk.charge(0).map_err(io::Error::other)?))
+                }
+            };
+            let disk = fstatvfs(&**file)?;
+            let [free, total] =
+                [disk.blocks_available(), disk.blocks()].map(|blocks| blocks as u128 * disk.fragment_size() as u128);
+            if total > 0 && free < (total / 10).min(DISK_RESERVE_BYTES.into()) + bytes.len() as u128 {
+                return Err(io::Error::other("the disk is nearly full"));
+            }
+            let offset = charge.bytes();
+            file.write_all_at(bytes, offset)?;
+            charge.absorb(more);
+            Ok((Arc::clone(file), offset))
+        };
+        let directory = self.directory.display();
+        append().map_err(|error| io::Error::other(format!("spill to {directory} (worker.spill_dir): {error}")))
+    }
+
     fn find(&self, namespace: &Namespace, job: JobId, run: &StageRun) -> Option<Arc<[RunSegment]>> {
         self.jobs.lock().get(&job).filter(|job| job.namespace == *namespace)?.runs.lock().get(run).cloned()
     }
@@ -195,34 +220,13 @@ impl NewRun<'_> {
         let (start, len) = (self.segments.last().map_or(0, |last| last.end), bytes.len() as u64);
         let bytes = match self.store.memory.charge(len) {
             Ok(charge) => SegmentBytes::Memory { bytes, _charge: charge },
-            Err(_) => self.spill(&bytes).map_err(|error| {
-                io::Error::other(format!("spill to {} (worker.spill_dir): {error}", self.store.directory.display()))
-            })?,
+            Err(_) => {
+                let (file, offset) = self.store.spill(&self.job, &mut self.job.spill.lock(), &bytes)?;
+                SegmentBytes::Disk { file, offset }
+            }
         };
         self.segments.push(RunSegment { start, end: start + len, bytes });
         Ok(())
-    }
-
-    fn spill(&self, bytes: &[u8]) -> io::Result<SegmentBytes> {
-        let more = self.job.disk.charge(bytes.len() as u64).map_err(io::Error::other)?;
-        let mut spill = self.job.spill.lock();
-        let (file, charge) = match &mut *spill {
-            Some(open) => open,
-            none => {
-                let file = Arc::new(tempfile::tempfile_in(&self.store.directory)?);
-                none.insert((file, self.job.disk.charge(0).map_err(io::Error::other)?))
-            }
-        };
-        let disk = fstatvfs(&**file)?;
-        let [free, total] =
-            [disk.blocks_available(), disk.blocks()].map(|blocks| blocks as u128 * disk.fragment_size() as u128);
-        if total > 0 && free < (total / 10).min(DISK_RESERVE_BYTES.into()) + bytes.len() as u128 {
-            return Err(io::Error::other("the disk is nearly full"));
-        }
-        let offset = charge.bytes();
-        file.write_all_at(bytes, offset)?;
-        charge.absorb(more);
-        Ok(SegmentBytes::Disk { file: Arc::clone(file), offset })
     }
 
     pub(crate) fn written(&self) -> RunBytes {

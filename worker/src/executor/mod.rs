@@ -153,6 +153,13 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
         return commit::abort(&task.job, nested_mounts(), storage);
     }
     let input = match &task.input {
+        TaskInput::Spilled(spilled) => {
+            // The failure has no code, so the shard is retried: another worker may have space.
+            let bytes =
+                spilled.bytes().map_err(|error| AttemptFailure::new(format!("keep the input: {error}"), None))?;
+            let mapped = ShardTask { input: TaskInput::Here(ProgramInput::Records(bytes)), ..task.clone() };
+            return execute(&mapped, args);
+        }
         TaskInput::Unindexed(range) => return Ok(stages::index_file(task, open(range, storage)?, range)?),
         TaskInput::Here(ProgramInput::Records(list)) if stage == Some(Stage::Index) => {
             return Ok(stages::index_spans(task, &parse_spans(list, storage)?)?);

@@ -377,7 +377,7 @@ pub(crate) struct RowArgs {
     /// Sort rows or groups by columns or formulas, such as total:desc,region; repeatable
     ///
     /// A key need not be in the output. Nulls come last. Ties keep the order of their keys or rows. Rows that do not
-    /// fit in memory are sorted in temporary files in $TMPDIR.
+    /// fit in memory are sorted in temporary files in worker.spill_dir, which is usually $TMPDIR.
     #[arg(long, value_name = "KEY[:desc],..", value_parser = parse::formulas)]
     sort: Vec<Formulas>,
 

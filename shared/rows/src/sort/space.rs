@@ -2,8 +2,10 @@
 
 use quipu_calc::budget::ByteBudget;
 use quipu_node::config::WorkerConfig;
+use quipu_node::spill::client_spill_directory;
 use std::fs::File;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The memory of a client before it has any rows: code, stacks and caches.
@@ -47,11 +49,12 @@ impl SortSpace for TemporarySpace {
     }
 }
 
-/// The [`SortSpace`] of a client, which spills to the system's temporary directory.
+/// The [`SortSpace`] of a client.
 #[derive(Clone, Debug)]
 pub struct ClientSpace {
     memory: ClientMemory,
     threads: usize,
+    directory: PathBuf,
 }
 
 #[derive(Clone, Debug)]
@@ -71,16 +74,23 @@ impl ClientSpace {
             0 => quipu_calc::cores(),
             slots => slots as usize,
         };
-        let Some(unsorted) = Self::unsorted_bytes_max(config) else {
+        let memory = if let Some(unsorted) = Self::unsorted_bytes_max(config) {
+            ClientMemory::Shared { bytes: config.memory_bytes_max.saturating_sub(PROGRAM_BYTES + unsorted), worker }
+        } else {
             let bytes = machine_bytes.and_then(|bytes| (bytes / 4).try_into().ok());
-            return Self::fixed(bytes.unwrap_or(TemporarySpace.memory_bytes()), threads);
+            ClientMemory::Own(bytes.unwrap_or(TemporarySpace.memory_bytes()))
         };
-        let bytes = config.memory_bytes_max.saturating_sub(PROGRAM_BYTES + unsorted);
-        Self { memory: ClientMemory::Shared { bytes, worker }, threads }
+        Self { memory, threads, directory: client_spill_directory(config) }
     }
 
+    #[cfg(test)]
     pub(crate) fn fixed(memory_bytes: usize, threads: usize) -> Self {
-        Self { memory: ClientMemory::Own(memory_bytes), threads }
+        Self { memory: ClientMemory::Own(memory_bytes), threads, directory: std::env::temp_dir() }
+    }
+
+    /// Returns the directory to which rows spill.
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Returns the memory for rows on their way from the shards to the sort, if `config` limits the memory.
@@ -106,6 +116,6 @@ impl SortSpace for ClientSpace {
     }
 
     fn create_file(&mut self) -> io::Result<File> {
-        tempfile::tempfile()
+        tempfile::tempfile_in(&self.directory)
     }
 }

@@ -24,6 +24,8 @@ struct Bench {
     core: WorkerCore,
     sent: Vec<WorkerEvent>,
     executed: Vec<(Slot, ShardTask)>,
+    /// The first byte of each spilled chunk.
+    spilled: Vec<u8>,
     left: bool,
     now: Instant,
 }
@@ -42,7 +44,8 @@ impl Bench {
             tier: Default::default(),
         };
         let core = WorkerCore::new(identity, Retirement::default(), false, 1 << 20);
-        let mut bench = Self { core, sent: vec![], executed: vec![], left: false, now: Instant::now() };
+        let mut bench =
+            Self { core, sent: vec![], executed: vec![], spilled: vec![], left: false, now: Instant::now() };
         for slot in 0..slots as usize {
             bench.step(CoreEvent::ExecutorReady(slot));
         }
@@ -61,6 +64,7 @@ impl Bench {
             match effect {
                 CoreEffect::Send(event) => self.sent.push(event),
                 CoreEffect::Execute { slot, task } => self.executed.push((slot, task)),
+                CoreEffect::Spill(_, chunk) => self.spilled.push(chunk[0]),
                 CoreEffect::Leave => self.left = true,
             }
         }
@@ -257,8 +261,20 @@ fn missing_input_fails_attempt() {
     bench.sent();
     bench.command(WorkerCommand::DeliverInput { lease: lease(0), offset: 0, bytes: Bytes::new() });
     assert!(matches!(&bench.sent()[..], [WorkerEvent::ShardFailed { lease: failed, .. }] if *failed == lease(0)));
-    bench.lease(1, ShardInput::Pulled { len: SHARD_INPUT_BYTES_MAX + 1 });
-    assert!(matches!(&bench.sent()[..], [WorkerEvent::ShardAccepted(_), WorkerEvent::ShardFailed { .. }]));
+}
+
+#[test]
+fn large_input_is_spilled_in_order_before_its_shard_runs() {
+    let mut bench = Bench::new(1, 2);
+    let chunks = SHARD_INPUT_BYTES_MAX / CHUNK_BYTES as u64 + 2;
+    bench.lease(0, ShardInput::Pulled { len: chunks * CHUNK_BYTES as u64 });
+    for chunk in (0..chunks).map(|chunk| chunk ^ 1) {
+        assert!(bench.executed.is_empty());
+        let (offset, bytes) = (chunk * CHUNK_BYTES as u64, vec![chunk as u8; CHUNK_BYTES].into());
+        bench.command(WorkerCommand::DeliverInput { lease: lease(0), offset, bytes });
+    }
+    assert_eq!(bench.spilled, Vec::from_iter((0..chunks).map(|chunk| chunk as u8)));
+    assert!(matches!(bench.executed[0].1.input, TaskInput::Spilled(_)));
 }
 
 #[test]
