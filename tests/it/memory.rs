@@ -241,6 +241,19 @@ fn long_rows_are_written_as_parquet_within_the_memory_of_one_slot() {
 }
 
 #[test]
+fn default_memory_of_an_embedded_job_grows_for_a_block_of_long_rows() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = dir.path().join("in.csv");
+    let table = "k,note\n".to_owned() + &format!("1,{}\n", "a".repeat(20_000)).repeat(4_096);
+    std::fs::write(&path, &table).expect("written");
+    let args = ["map", text(&path), "--sort", "k"];
+    let limited = crate::support::quipu().args(args).env("QUIPU_WORKER__MEMORY_BYTES_MAX", "268435456").output();
+    assert_eq!(limited.expect("runs").status.code(), Some(65));
+    let (_, ran, bytes) = embedded("1", &args);
+    assert_eq!((ran.code, bytes), (Some(0), table.len() as u64), "{}", ran.err);
+}
+
+#[test]
 fn huge_pages_respect_memory_limit() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = pages(dir.path(), 8, 14_000_000);

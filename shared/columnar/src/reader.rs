@@ -285,7 +285,8 @@ impl ColumnarReader {
                 parts.push(scan.read_array(&self.plan, slot, offsets.as_deref())?);
             }
             if parts.len() > 1 {
-                self.plan.memory.grow(&mut self.joined, parts.iter().map(|part| unfolded_bytes(part)).sum())?;
+                let bytes = parts.iter().map(|part| unfolded_bytes(part)).sum();
+                self.plan.memory.grow_for_copies(&mut self.joined, bytes, 1)?;
             }
             concatenated(parts, column.field.data_type()).map_err(|error| invalid(self.plan.format, error))
         })

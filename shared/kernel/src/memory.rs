@@ -98,6 +98,19 @@ impl RunMemory {
         }
     }
 
+    /// Like [`Self::grow`], for `copies` of rows that take `bytes`. The budget [is raised](Self::fit_large) if they
+    /// take much of it, unless the rows far exceed all memory in use, as the repeated values of a dictionary can.
+    ///
+    /// # Errors
+    /// As [`Self::charge`].
+    pub fn grow_for_copies(&self, charge: &mut Charge, bytes: u64, copies: u64) -> Result<(), OverBudget> {
+        let more = bytes.saturating_mul(copies);
+        if more > self.initial_bytes / 4 && bytes / 2 <= self.budget.used() {
+            self.fit_large(more);
+        }
+        self.grow(charge, more)
+    }
+
     /// Returns the budget.
     pub fn budget(&self) -> &Arc<ByteBudget> {
         &self.budget
@@ -218,6 +231,20 @@ mod tests {
             memory.fit_large(bytes);
             assert_eq!(memory.budget().max(), max);
         }
+    }
+
+    #[test]
+    fn budget_grows_for_copies_only_of_rows_that_are_in_memory() {
+        const MIB: u64 = 1 << 20;
+        let growth = BudgetGrowth { slots: 1, bytes_max: u64::MAX };
+        let memory = RunMemory::growing(ByteBudget::new("memory", 100 * MIB), growth);
+        let mut charge = memory.charge(MIB).unwrap();
+        assert!(memory.grow_for_copies(&mut charge, 60 * MIB, 3).is_err());
+        memory.grow(&mut charge, 59 * MIB).unwrap();
+        memory.grow_for_copies(&mut charge, 5 * MIB, 2).unwrap();
+        assert_eq!(memory.budget().max(), 100 * MIB);
+        memory.grow_for_copies(&mut charge, 60 * MIB, 3).unwrap();
+        assert_eq!(memory.budget().max(), 350 * MIB);
     }
 
     #[test]

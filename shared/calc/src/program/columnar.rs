@@ -355,7 +355,7 @@ impl ChargedWriter {
         out: &mut ShardText,
         write: impl FnOnce(&mut ColumnarWriter, &mut Vec<u8>) -> Result<(), ColumnarWriteError>,
     ) -> Result<(), StepError> {
-        self.memory.grow(&mut self.charge, bytes.saturating_mul(COPIES_WRITTEN))?;
+        self.memory.grow_for_copies(&mut self.charge, bytes, COPIES_WRITTEN)?;
         out.append(|out| {
             let written = write(&mut self.writer, out);
             written.map_err(|error| RunError::Output(format!("write rows: {error}")))?;
@@ -373,7 +373,7 @@ impl ChargedWriter {
         convert: impl FnOnce(&OutputColumns) -> Result<RecordBatch, ArrowError>,
     ) -> Result<(), StepError> {
         let unwritable = |error| RunError::Output(format!("write rows: {error}"));
-        self.memory.grow(&mut self.charge, bytes.saturating_mul(COPIES_KEPT))?;
+        self.memory.grow_for_copies(&mut self.charge, bytes, COPIES_KEPT)?;
         let batch = convert(self.writer.columns()).and_then(|batch| compacted(&batch)).map_err(unwritable)?;
         self.charge.shrink_to(0);
         if batch.num_rows() == 0 {

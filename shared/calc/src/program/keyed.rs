@@ -51,7 +51,8 @@ impl KeyedRows {
     ) -> Result<(), StepError> {
         self.text.restart_with_offsets();
         render(&mut self.text)?;
-        let charge = self.memory.charge(COPIES_WRITTEN * self.text.text().len() as u64)?;
+        let mut charge = self.memory.charge(0)?;
+        self.memory.grow_for_copies(&mut charge, self.text.text().len() as u64, COPIES_WRITTEN)?;
         out.append(|out| {
             let written = self.writer.write(inputs, values, self.text.text(), out);
             // The temporary copies are gone, and `append` charges the output next.
