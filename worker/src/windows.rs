@@ -188,7 +188,9 @@ fn try_scan(reader: RunReader<'_>, level: u8) -> Result<Result<ProgramOutput, Ov
         })
     };
     let (mut run, mut charge) = (ChunkWriter::new(reader), None);
-    let scanned = begin()?.run(&read, &mut |values, bytes| {
+    // Without keys there is one partition, so the other slots of an embedded worker have nothing to do.
+    let threads = if held.is_some() && scan.keys.is_empty() { reader.exchange.store.slots } else { 1 };
+    let scanned = begin()?.with_threads(threads).run(&read, &mut |values, bytes| {
         reader.task.control.check().map_err(|reason| ScanStop::Attempt(RunError::from(reason).into()))?;
         run.write(values).map_err(ScanStop::Attempt)?;
         drop(charge.take());

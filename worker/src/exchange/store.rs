@@ -45,6 +45,8 @@ pub struct RunStore {
     columns: Arc<ByteBudget>,
     disk: Arc<ByteBudget>,
     has_tenants: bool,
+    /// The worker's slots, which a scan of held columns may keep busy.
+    pub(crate) slots: usize,
     jobs: Mutex<BTreeMap<JobId, Arc<JobRuns>>>,
 }
 
@@ -89,6 +91,7 @@ impl RunStore {
             memory,
             disk,
             has_tenants,
+            slots: if config.slots == 0 { quipu_calc::cores() } else { config.slots as usize },
             jobs: Mutex::default(),
         }
     }

@@ -1,19 +1,26 @@
 //! Finds the stable order of encoded keys.
 //!
 //! Each row is one word: the first bits in which the keys differ, followed by the row's index. The words are sorted by
-//! radix, and rows that tie are sorted again by the next bits of their keys.
+//! radix, and rows that tie are sorted again by the next bits of their keys. The keys of a window
+//! function's partition are first split into ranges that fit in the processor's cache, and that threads can share.
 
+use crate::tasks::map_in_order;
 use arrow_array::LargeBinaryArray;
 use arrow_buffer::OffsetBuffer;
 use arrow_row::Rows;
 use quipu_calc::prefetch::prefetch_line;
 use std::cmp::Ordering;
+use std::io;
+use std::iter::{from_fn, once};
 use std::ops::Range;
 
 /// Fewer words than this are sorted by comparison.
 const RADIX_WORDS_MIN: usize = 1024;
 /// The bits that one pass of the radix sort orders.
 const DIGIT_BITS: u32 = 10;
+const DIGIT_MASK: u64 = (1 << DIGIT_BITS) - 1;
+/// The most words whose sort stays in the processor's cache. Tests need fewer keys to exceed a small value.
+const CACHED_WORDS_MAX: usize = if cfg!(test) { 200 } else { 1 << 16 };
 /// The number of bytes of each key that one round searches for differing bits.
 const WINDOW_BYTES: usize = 2 * size_of::<u128>();
 /// Keys are prefetched this many rows ahead, because those of tied rows are scattered.
@@ -28,138 +35,270 @@ pub(crate) fn binary_array(rows: Rows) -> LargeBinaryArray {
     LargeBinaryArray::new(OffsetBuffer::new(offsets.iter().copied().map(i64::from).collect()), bytes, None)
 }
 
-/// Collects the encoded keys of several batches.
+/// Collects encoded keys.
+#[derive(Default)]
 pub(crate) struct KeyList {
     bytes: Vec<u8>,
+    len: usize,
+    /// The length of all keys, while `offsets` is empty.
+    width: usize,
     offsets: Vec<i64>,
 }
 
-impl Default for KeyList {
-    fn default() -> Self {
-        Self { bytes: Vec::new(), offsets: vec![0] }
-    }
-}
-
 impl KeyList {
+    #[inline]
     pub(crate) fn push(&mut self, key: &[u8]) {
+        if self.len == 0 {
+            self.width = key.len();
+        } else if self.offsets.is_empty() && key.len() != self.width {
+            self.offsets.extend((0..=self.len).map(|row| (row * self.width) as i64));
+        }
         self.bytes.extend_from_slice(key);
-        self.offsets.push(self.bytes.len() as i64);
+        self.len += 1;
+        if !self.offsets.is_empty() {
+            self.offsets.push(self.bytes.len() as i64);
+        }
     }
 
-    /// Concatenates the keys of several batches, freeing each batch as soon as it is copied.
-    pub(crate) fn from_batches(batches: Vec<Rows>) -> Self {
-        let mut list = Self::default();
-        list.bytes.reserve_exact(batches.iter().flat_map(Rows::lengths).sum());
-        list.offsets.reserve_exact(batches.iter().map(Rows::num_rows).sum());
-        for keys in batches.into_iter().map(binary_array) {
-            let (start, offsets) = (list.bytes.len() as i64, keys.value_offsets());
-            list.bytes.extend_from_slice(&keys.value_data()[..offsets[offsets.len() - 1] as usize]);
-            list.offsets.extend(offsets[1..].iter().map(|end| start + end));
+    /// Like [`Self::push`] for each key.
+    pub(crate) fn append(&mut self, keys: Rows) {
+        let (count, width) = (keys.num_rows(), if self.len > 0 { Some(self.width) } else { keys.lengths().next() });
+        if self.offsets.is_empty()
+            && let Some(width) = width.filter(|width| keys.lengths().all(|own| own == *width))
+        {
+            self.bytes.extend_from_slice(&binary_array(keys).value_data()[..count * width]);
+            (self.len, self.width) = (self.len + count, width);
+        } else {
+            keys.iter().for_each(|key| self.push(key.data()));
         }
-        list
     }
 
     #[inline]
     pub(crate) fn get(&self, row: u32) -> &[u8] {
-        &self.bytes[self.offsets[row as usize] as usize..self.offsets[row as usize + 1] as usize]
+        let row = row as usize;
+        match self.offsets.get(row..row + 2) {
+            Some(ends) => &self.bytes[ends[0] as usize..ends[1] as usize],
+            None => &self.bytes[row * self.width..][..self.width],
+        }
+    }
+
+    fn sorter(&self) -> KeySorter<'_> {
+        KeySorter::new(&self.bytes, &self.offsets, self.offsets.is_empty().then_some(self.width), self.len)
     }
 
     /// Returns the indexes of the first `limit` keys in sort order.
     pub(crate) fn order(&self, limit: usize) -> Vec<u32> {
-        order(&self.bytes, &self.offsets, limit, &mut |_| {})
+        self.sorter().order(limit)
     }
 
-    /// Returns the indexes of all keys in sort order, and for each position in that order the first with the same key.
-    pub(crate) fn order_with_ties(&self) -> (Vec<u32>, Vec<i64>) {
-        let mut ties = Vec::from_iter(0..self.offsets.len() as i64 - 1);
-        let order =
-            order(&self.bytes, &self.offsets, usize::MAX, &mut |equal| ties[equal.clone()].fill(equal.start as i64));
-        (order, ties)
+    /// Returns all keys in sort order, which `threads` threads find.
+    pub(crate) fn order_with_ties(&self, threads: usize) -> io::Result<Vec<SortedKey>> {
+        let sorter = self.sorter();
+        let mut all = Vec::from_iter(0..self.len as u64);
+        let mut ranges = sorter.split(&mut all).into_iter().peekable();
+        // A task takes adjacent ranges until it has enough words.
+        let (mut tasks, mut rest) = (Vec::new(), &mut all[..]);
+        while let Some(first) = ranges.peek().map(|(range, _)| range.start) {
+            let own = Vec::from_iter(from_fn(|| ranges.next_if(|(range, _)| range.start < first + CACHED_WORDS_MAX)));
+            let len = own.last().map_or(0, |(range, _)| range.end - first);
+            tasks.push((first, rest.split_off_mut(..len).expect("the ranges cover the words"), own));
+        }
+        let sort = |(first, words, ranges): (usize, &mut [u64], Vec<TiedRange>)| {
+            let mut ties = Vec::from_iter(0..words.len() as u32);
+            let tied = ranges.into_iter().map(|(range, depth)| (range.start - first..range.end - first, depth));
+            sorter.sort(words, tied.collect(), usize::MAX, &mut |equal| ties[equal.clone()].fill(equal.start as u32));
+            for (word, tie) in words.iter_mut().zip(ties) {
+                *word = (first as u64 + u64::from(tie)) << u32::BITS | *word & sorter.index_mask;
+            }
+        };
+        map_in_order(tasks, threads, &sort, &mut |()| Ok(()))?;
+        Ok(all.into_iter().map(SortedKey).collect())
     }
 }
 
-/// Returns the indexes of the first `limit` keys in sort order, and calls `on_tie` with the positions of each set of
-/// equal keys. There must be fewer than 2^32 keys.
-pub(super) fn order(bytes: &[u8], offsets: &[i64], limit: usize, on_tie: &mut dyn FnMut(Range<usize>)) -> Vec<u32> {
-    let count = u32::try_from(offsets.len() - 1).expect("callers bound the rows that they sort at once");
-    let index_bits = u32::BITS - count.leading_zeros();
-    let index_mask = (1_u64 << index_bits) - 1;
-    // Keys of one length, such as numbers, are located without their offsets, which would miss the cache.
+/// A key's place in the sort order.
+#[derive(Clone, Copy)]
+pub(crate) struct SortedKey(u64);
+
+impl SortedKey {
+    /// Returns the index of the key in its list.
+    pub(crate) fn index(self) -> u32 {
+        self.0 as u32
+    }
+
+    /// Returns the first position in the order that has the same key.
+    pub(crate) fn first_equal(self) -> u32 {
+        (self.0 >> u32::BITS) as u32
+    }
+}
+
+/// Returns the indexes of the first `limit` keys in sort order.
+pub(super) fn order(keys: &LargeBinaryArray, limit: usize) -> Vec<u32> {
+    let offsets = keys.value_offsets();
     let width = offsets.get(1).map(|end| (end - offsets[0]) as usize);
     let width = width.filter(|width| offsets.windows(2).all(|ends| (ends[1] - ends[0]) as usize == *width));
-    let span = |word: u64| {
-        let row = (word & index_mask) as usize;
-        match width {
-            Some(width) => (offsets[0] as usize + row * width, offsets[0] as usize + (row + 1) * width),
-            None => (offsets[row] as usize, offsets[row + 1] as usize),
+    let bytes = if width.is_some() { &keys.value_data()[offsets[0] as usize..] } else { keys.value_data() };
+    KeySorter::new(bytes, offsets, width, offsets.len() - 1).order(limit)
+}
+
+/// A range of words, and the number of leading bytes in which their keys agree.
+type TiedRange = (Range<usize>, usize);
+
+struct KeySorter<'a> {
+    bytes: &'a [u8],
+    offsets: &'a [i64],
+    /// Keys of one length, such as numbers, are located without their offsets, which would miss the cache.
+    width: Option<usize>,
+    count: u32,
+    index_mask: u64,
+    /// A padded copy of the last bytes, because a window may extend beyond its key.
+    tail: Vec<u8>,
+}
+
+impl<'a> KeySorter<'a> {
+    fn new(bytes: &'a [u8], offsets: &'a [i64], width: Option<usize>, count: usize) -> Self {
+        let count = u32::try_from(count).expect("callers bound the rows that they sort at once");
+        let tail = [&bytes[bytes.len().saturating_sub(WINDOW_BYTES)..], &[0; WINDOW_BYTES]].concat();
+        Self { bytes, offsets, width, count, index_mask: (1 << (u32::BITS - count.leading_zeros())) - 1, tail }
+    }
+
+    fn order(&self, limit: usize) -> Vec<u32> {
+        let mut all = Vec::from_iter(0..u64::from(self.count));
+        self.sort(&mut all, vec![(0..self.count as usize, 0)], limit, &mut |_| {});
+        all.iter().take(limit).map(|word| (word & self.index_mask) as u32).collect()
+    }
+
+    /// Returns the start and the end of a word's key.
+    #[inline(always)]
+    fn span(&self, word: u64) -> (usize, usize) {
+        let row = (word & self.index_mask) as usize;
+        match self.width {
+            // These are offsets into `bytes`, so they need no overflow check.
+            Some(width) => (row.wrapping_mul(width), row.wrapping_mul(width).wrapping_add(width)),
+            None => (self.offsets[row] as usize, self.offsets[row + 1] as usize),
         }
-    };
-    // A window may extend into the next keys, so the last ones are read from a padded copy.
-    let tail_start = bytes.len().saturating_sub(WINDOW_BYTES);
-    let tail = [&bytes[tail_start..], &[0; WINDOW_BYTES]].concat();
-    let window = |start: usize| -> &[u8; WINDOW_BYTES] {
-        bytes[start..].first_chunk().or_else(|| tail[start - tail_start..].first_chunk()).expect("the tail is padded")
-    };
-    let (mut all, mut scratch) = (Vec::from_iter(0..u64::from(count)), vec![0; count as usize]);
-    let mut fields = Vec::new();
-    // Each entry is a range of rows, and the number of leading bytes in which their keys agree.
-    let mut tied = Vec::from_iter((count > 1).then_some((0..all.len(), 0)));
-    while let Some((range, depth)) = tied.pop() {
-        let words = &mut all[range.clone()];
-        // Most ties are pairs, which one comparison decides, however long their keys are.
-        if let [a, b] = words {
-            let rest = |(start, end): (usize, usize)| &bytes[start + depth..end];
-            match rest(span(*a)).cmp(rest(span(*b))) {
-                Ordering::Less => {}
-                Ordering::Equal => on_tie(range),
-                Ordering::Greater => std::mem::swap(a, b),
-            }
-            continue;
-        }
-        let prefetch = |word: Option<&u64>| {
-            let Some(word) = word else { return };
-            let address = bytes.as_ptr().addr() + span(*word).0 + depth;
-            prefetch_line(address);
-            prefetch_line(address + WINDOW_BYTES);
-        };
+    }
+
+    fn key_len(&self, word: u64) -> usize {
+        let (start, end) = self.span(word);
+        end - start
+    }
+
+    #[inline(always)]
+    fn window(&self, start: usize) -> &[u8; WINDOW_BYTES] {
+        let in_tail = || self.tail[start - self.bytes.len().saturating_sub(WINDOW_BYTES)..].first_chunk();
+        self.bytes[start..].first_chunk().or_else(in_tail).expect("the tail is padded")
+    }
+
+    #[inline(always)]
+    fn prefetch(&self, word: Option<&u64>, depth: usize) {
+        let Some(word) = word else { return };
+        let address = self.bytes.as_ptr().addr().wrapping_add(self.span(*word).0).wrapping_add(depth);
+        prefetch_line(address);
+        prefetch_line(address.wrapping_add(WINDOW_BYTES - 1));
+    }
+
+    /// Fills `words` with the next bits in which their keys differ, after `depth` equal bytes. Returns a mask of those
+    /// bits, and the number of bytes that they cover completely.
+    fn load(&self, words: &mut [u64], depth: usize, fields: &mut Vec<BitField>) -> (u64, usize) {
         let halves = |start: usize| {
-            let own = window(start + depth).as_chunks().0;
+            let own = self.window(start + depth).as_chunks().0;
             (u128::from_ne_bytes(own[0]), u128::from_ne_bytes(own[1]))
         };
-        let (model, mut differing, mut shortest) = (halves(span(words[0]).0), (0, 0), depth + WINDOW_BYTES);
+        let (model, mut differing, mut shortest) = (halves(self.span(words[0]).0), (0, 0), depth + WINDOW_BYTES);
         for at in 0..words.len() {
-            prefetch(words.get(at + PREFETCH_ROWS));
-            let (start, end) = span(words[at]);
+            self.prefetch(words.get(at + PREFETCH_ROWS), depth);
+            let (start, end) = self.span(words[at]);
             let own = halves(start);
             differing = (differing.0 | own.0 ^ model.0, differing.1 | own.1 ^ model.1);
             shortest = shortest.min(end - start);
         }
         let differing = [differing.0.to_ne_bytes(), differing.1.to_ne_bytes()];
-        let compared = choose_fields(&differing.as_flattened()[..shortest - depth], index_bits, &mut fields);
+        let index_bits = self.index_mask.count_ones();
+        let compared = choose_fields(&differing.as_flattened()[..shortest - depth], index_bits, fields);
         if !fields.is_empty() {
             for at in 0..words.len() {
-                prefetch(words.get(at + PREFETCH_ROWS));
-                let own = window(span(words[at]).0 + depth);
-                words[at] = fields.iter().fold(words[at] & index_mask, |word, field| word | field.extract(own));
+                self.prefetch(words.get(at + PREFETCH_ROWS), depth);
+                let own = self.window(self.span(words[at]).0 + depth);
+                words[at] = fields.iter().fold(words[at] & self.index_mask, |word, field| word | field.extract(own));
             }
-            let scratch = &mut scratch[..words.len()];
-            sort_words(words, scratch, fields.iter().fold(0, |bits, field| bits | field.mask));
         }
-        let mut first = range.start;
-        for equal in words.chunk_by(|a, b| a ^ b <= index_mask) {
-            if equal.len() > 1 && first < limit {
-                let ((start, end), positions) = (span(equal[0]), first..first + equal.len());
-                if end - start > depth + compared {
-                    assert!(compared > 0, "no key is a proper prefix of another");
-                    tied.push((positions, depth + compared));
-                } else {
-                    on_tie(positions);
-                }
+        (fields.iter().fold(0, |bits, field| bits | field.mask), compared)
+    }
+
+    /// Partitions the words by the first bits in which their keys differ, until each range fits in the processor's cache
+    /// or has equal keys. Returns the ranges in order.
+    fn split(&self, all: &mut Vec<u64>) -> Vec<TiedRange> {
+        let (mut ranges, mut pending, mut fields) = (Vec::new(), vec![(0..all.len(), 0)], Vec::new());
+        while let Some((range, depth)) = pending.pop() {
+            if range.len() <= CACHED_WORDS_MAX || self.key_len(all[range.start]) == depth {
+                ranges.extend((!range.is_empty()).then_some((range, depth)));
+                continue;
             }
-            first += equal.len();
+            let (differing, compared) = self.load(&mut all[range.clone()], depth, &mut fields);
+            if differing == 0 {
+                assert!(compared > 0, "no key is a proper prefix of another");
+                pending.push((range, depth + compared));
+                continue;
+            }
+            let mut parted = vec![0; range.len()];
+            let ends = scatter(
+                &all[range.clone()],
+                &mut parted,
+                differing.ilog2().saturating_sub(DIGIT_BITS - 1).max(self.index_mask.count_ones()),
+            );
+            let starts = once(0).chain(ends[..ends.len() - 1].iter().copied());
+            let parts = starts.zip(ends).map(|(start, end)| range.start + start as usize..range.start + end as usize);
+            pending.extend(Vec::from_iter(parts).into_iter().rev().map(|part| (part, depth)));
+            if range.len() == all.len() { *all = parted } else { all[range].copy_from_slice(&parted) }
+        }
+        ranges
+    }
+
+    /// Sorts the `tied` ranges of `all` up to position `limit`. Calls `on_tie` with the positions of each set of equal
+    /// keys.
+    fn sort(&self, all: &mut [u64], mut tied: Vec<TiedRange>, limit: usize, on_tie: &mut dyn FnMut(Range<usize>)) {
+        let (mut scratch, mut fields) = (Vec::new(), Vec::new());
+        while let Some((range, depth)) = tied.pop() {
+            let words = &mut all[range.clone()];
+            match words {
+                [] | [_] => continue,
+                // Most ties are pairs, which one comparison decides, however long their keys are.
+                [a, b] => {
+                    let rest = |(start, end): (usize, usize)| &self.bytes[start + depth..end];
+                    match rest(self.span(*a)).cmp(rest(self.span(*b))) {
+                        Ordering::Less => {}
+                        Ordering::Equal => on_tie(range),
+                        Ordering::Greater => std::mem::swap(a, b),
+                    }
+                    continue;
+                }
+                [first, ..] if self.key_len(*first) == depth => {
+                    on_tie(range);
+                    continue;
+                }
+                _ => {}
+            }
+            let (differing, compared) = self.load(words, depth, &mut fields);
+            assert!(compared > 0 || differing != 0, "no key is a proper prefix of another");
+            if differing != 0 {
+                scratch.resize(scratch.len().max(words.len()), 0);
+                sort_words(words, &mut scratch[..range.len()], differing);
+            }
+            let mut first = range.start;
+            for equal in words.chunk_by(|a, b| a ^ b <= self.index_mask) {
+                if equal.len() > 1 && first < limit {
+                    let positions = first..first + equal.len();
+                    if self.key_len(equal[0]) > depth + compared {
+                        tied.push((positions, depth + compared));
+                    } else {
+                        on_tie(positions);
+                    }
+                }
+                first += equal.len();
+            }
         }
     }
-    all.iter().take(limit).map(|word| (word & index_mask) as u32).collect()
 }
 
 /// Adjacent bits of a window that are moved to a row's word.
@@ -200,9 +339,24 @@ fn choose_fields(differing: &[u8], index_bits: u32, fields: &mut Vec<BitField>) 
     differing.len()
 }
 
+/// Copies words in the stable order of their digit at `shift`. Returns the end of each digit's words.
+fn scatter(from: &[u64], to: &mut [u64], shift: u32) -> [u32; 1 << DIGIT_BITS] {
+    let digit = |word: u64| (word >> shift & DIGIT_MASK) as usize;
+    let (mut starts, mut total) = ([0_u32; 1 << DIGIT_BITS], 0);
+    from.iter().for_each(|word| starts[digit(*word)] += 1);
+    for start in &mut starts {
+        total += std::mem::replace(start, total);
+    }
+    for word in from {
+        let start = &mut starts[digit(*word)];
+        to[*start as usize] = *word;
+        *start += 1;
+    }
+    starts
+}
+
 /// Sorts words that are already in order apart from their `differing` bits. `scratch` is as long as `words`.
 fn sort_words(words: &mut [u64], scratch: &mut [u64], mut differing: u64) {
-    const DIGIT_MASK: u64 = (1 << DIGIT_BITS) - 1;
     if words.len() < RADIX_WORDS_MIN || words.is_sorted() {
         return words.sort_unstable();
     }
@@ -210,17 +364,7 @@ fn sort_words(words: &mut [u64], scratch: &mut [u64], mut differing: u64) {
     while differing != 0 {
         let shift = differing.trailing_zeros();
         differing &= !(DIGIT_MASK << shift);
-        let digit = |word: u64| (word >> shift & DIGIT_MASK) as usize;
-        let (mut starts, mut total) = ([0_u32; 1 << DIGIT_BITS], 0);
-        from.iter().for_each(|word| starts[digit(*word)] += 1);
-        for start in &mut starts {
-            total += std::mem::replace(start, total);
-        }
-        for word in &*from {
-            let start = &mut starts[digit(*word)];
-            to[*start as usize] = *word;
-            *start += 1;
-        }
+        scatter(from, to, shift);
         (from, to, is_swapped) = (to, from, !is_swapped);
     }
     if is_swapped {
@@ -250,11 +394,15 @@ mod tests {
             for count in [0_u32, 1, 2, 7, 255, 256, 5_000] {
                 let mut keys = KeyList::default();
                 (0..count).for_each(|row| keys.push(&key(xxh3_64(&row.to_le_bytes()))));
+                assert!((0..count).all(|row| keys.get(row) == key(xxh3_64(&row.to_le_bytes()))));
                 let mut expected = Vec::from_iter(0..count);
                 expected.sort_by_key(|row| keys.get(*row));
-                let first_equal =
-                    |row: &u32| expected.partition_point(|other| keys.get(*other) < keys.get(*row)) as i64;
-                assert_eq!(keys.order_with_ties().1, Vec::from_iter(expected.iter().map(first_equal)));
+                let first_equal = |row: u32| expected.partition_point(|other| keys.get(*other) < keys.get(row)) as u32;
+                for threads in [1, 3] {
+                    let sorted = keys.order_with_ties(threads).unwrap();
+                    let found = sorted.iter().map(|key| (key.index(), key.first_equal()));
+                    assert!(found.eq(expected.iter().map(|row| (*row, first_equal(*row)))), "shape {shape}, {count}");
+                }
                 for limit in [usize::MAX, 100, 1, 0] {
                     expected.truncate(limit);
                     assert_eq!(keys.order(limit), expected, "shape {shape}, {count} keys");

@@ -15,6 +15,6 @@ mod space;
 mod spill;
 
 pub(crate) use external::ExternalSort;
-pub(crate) use keys::{KeyList, binary_array};
+pub(crate) use keys::{KeyList, SortedKey, binary_array};
 pub(crate) use rows::{SortRows, bytes_of, concatenated, estimated_bytes, is_flat, shortest_start};
 pub use space::{ClientSpace, SortSpace, TemporarySpace};

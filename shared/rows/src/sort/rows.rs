@@ -113,8 +113,7 @@ impl SortRows {
     fn order(parts: &[Self], limit: usize) -> io::Result<(ArrayRef, UInt32Array)> {
         let keys = Vec::from_iter(parts.iter().map(|part| &part.keys as &dyn Array));
         let keys = concat(&keys).map_err(io::Error::other)?;
-        let typed = keys.as_binary::<i64>();
-        let order = order(typed.value_data(), typed.value_offsets(), limit, &mut |_| {});
+        let order = order(keys.as_binary(), limit);
         Ok((keys, order.into()))
     }
 

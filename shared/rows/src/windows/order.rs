@@ -1,12 +1,13 @@
 //! Holds and sorts a partition's rows in memory, so that a scan can read them in an order other than the input order.
 
-use crate::sort::{KeyList, estimated_bytes};
+use crate::sort::{KeyList, SortedKey, estimated_bytes};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::ArrowError;
 use arrow_select::interleave::interleave;
+use std::io;
 use std::sync::Arc;
 
 /// The number of rows in a batch of the sorted partition.
@@ -16,10 +17,12 @@ const SORT_BYTES: usize = 40;
 /// The distance between the rows whose batch is recorded, so that finding the batch of a row needs no binary search.
 const SAMPLE_ROWS: usize = 256;
 
-/// The batches of a partition, each with the sort keys and the groups of its rows.
+/// The batches of a partition, with the sort keys and the groups of their rows.
 #[derive(Default)]
 pub(super) struct UnsortedPartition {
-    batches: Vec<(RecordBatch, Rows, Vec<u32>)>,
+    /// Each batch with its groups, which are omitted if they are all 0.
+    batches: Vec<(RecordBatch, Vec<u32>)>,
+    keys: KeyList,
     bytes: usize,
 }
 
@@ -35,7 +38,9 @@ impl UnsortedPartition {
         // Count the sort's memory now, so that an oversized partition fails before that memory is allocated.
         // All columns count, because those of a decoded chunk share one buffer.
         self.bytes += estimated_bytes(batch.columns()) + keys.size() + batch.num_rows() * SORT_BYTES;
-        self.batches.push((batch.project(&Vec::from_iter(0..columns))?, keys, groups));
+        self.keys.append(keys);
+        let groups = if groups.iter().any(|group| *group > 0) { groups } else { Vec::new() };
+        self.batches.push((batch.project(&Vec::from_iter(0..columns))?, groups));
         Ok(())
     }
 
@@ -43,60 +48,58 @@ impl UnsortedPartition {
         self.bytes
     }
 
-    /// Sorts the rows, keeping ties in input order. `is_reversed` means that the batches were pushed in reverse input
-    /// order.
-    pub(super) fn sort(mut self, is_reversed: bool, group_count: usize) -> SortedPartition {
-        if is_reversed {
-            self.batches.reverse();
+    /// Puts batches that were pushed in reverse input order into input order.
+    pub(super) fn reverse(&mut self) {
+        let mut end = self.batches.iter().map(|(batch, _)| batch.num_rows() as u32).sum::<u32>();
+        let pushed = std::mem::take(&mut self.keys);
+        self.batches.reverse();
+        for (batch, _) in &self.batches {
+            let start = end - batch.num_rows() as u32;
+            (start..end).for_each(|row| self.keys.push(pushed.get(row)));
+            end = start;
         }
-        let (mut batches, mut keys, mut starts) = (Vec::new(), Vec::new(), vec![0]);
-        let mut groups = Vec::with_capacity(self.batches.iter().map(|(batch, ..)| batch.num_rows()).sum());
-        for (batch, own, members) in self.batches {
-            groups.extend(members);
-            keys.push(own);
+    }
+
+    /// Sorts the rows on `threads` threads, keeping ties in input order.
+    pub(super) fn sort(self, group_count: usize, threads: usize) -> io::Result<SortedPartition> {
+        let order = self.keys.order_with_ties(threads)?;
+        drop(self.keys);
+        let (mut batches, mut groups, mut starts) = (Vec::new(), Vec::new(), vec![0]);
+        for (batch, members) in self.batches {
             starts.push(starts[batches.len()] + batch.num_rows());
+            if group_count > 1 {
+                groups.extend(members);
+                groups.resize(starts[batches.len() + 1], 0);
+            }
             batches.push(batch);
         }
-        let (order, ties) = KeyList::from_batches(keys).order_with_ties();
         let batch_of = |row| starts.partition_point(|start| *start <= row) - 1;
         let sampled_batches = (0..order.len()).step_by(SAMPLE_ROWS).map(batch_of).collect();
         let mut positions = vec![0; order.len()];
-        order.iter().zip(0..).for_each(|(row, position)| positions[*row as usize] = position);
+        order.iter().zip(0..).for_each(|(key, position)| positions[key.index() as usize] = position);
         // Number the groups in sorted order, which decides whose error an aggregate reports.
         let (mut numbers, mut next) = (vec![u32::MAX; group_count], 0);
-        let renumber = |row: &u32| {
-            let number = &mut numbers[groups[*row as usize] as usize];
+        let renumber = |key: &SortedKey| {
+            let number = &mut numbers[groups[key.index() as usize] as usize];
             if *number == u32::MAX {
                 (*number, next) = (next, next + 1);
             }
             *number
         };
-        let groups = if group_count > 1 { order.iter().map(renumber).collect() } else { groups };
-        SortedPartition {
-            batches,
-            groups: groups.into(),
-            starts,
-            sampled_batches,
-            order,
-            ties: ties.into(),
-            positions,
-            bytes: self.bytes,
-        }
+        let groups = (group_count > 1).then(|| Vec::from_iter(order.iter().map(renumber)).into());
+        Ok(SortedPartition { batches, groups, starts, sampled_batches, order, positions, bytes: self.bytes })
     }
 }
 
 pub(super) struct SortedPartition {
     batches: Vec<RecordBatch>,
-    /// The group of each row in sorted order.
-    groups: UInt32Array,
+    /// The group of each row in sorted order, if there are several.
+    groups: Option<UInt32Array>,
     /// The index of each batch's first row among all rows, and then their number.
     starts: Vec<usize>,
     /// The batch of every [`SAMPLE_ROWS`]-th row.
     sampled_batches: Vec<usize>,
-    /// The indexes of the rows in sorted order.
-    order: Vec<u32>,
-    /// For each row in sorted order, the sorted position of the first row with the same key.
-    ties: Int64Array,
+    order: Vec<SortedKey>,
     /// For each row in input order, the row's position in sorted order.
     positions: Vec<u32>,
     bytes: usize,
@@ -128,7 +131,7 @@ impl SortedPartition {
 
     /// Returns the row number of a `row` of the sorted batch at `index`.
     pub(super) fn row_number(&self, index: usize, row: usize) -> i64 {
-        let (batch, row) = self.locate(self.order[index * SORTED_BATCH_ROWS + row]);
+        let (batch, row) = self.locate(self.order[index * SORTED_BATCH_ROWS + row].index());
         self.batches[batch].column(0).as_primitive::<Int64Type>().value(row)
     }
 
@@ -137,15 +140,18 @@ impl SortedPartition {
     pub(super) fn sorted_batch(&self, index: usize) -> Result<(RecordBatch, UInt32Array), ArrowError> {
         let (first, types) = (index * SORTED_BATCH_ROWS, self.batches[0].schema());
         let len = SORTED_BATCH_ROWS.min(self.order.len() - first);
-        let mut columns: Vec<ArrayRef> = vec![Arc::new(self.ties.slice(first, len))];
+        let keys = &self.order[first..][..len];
+        let ties = Int64Array::from_iter_values(keys.iter().map(|key| key.first_equal().into()));
+        let mut columns: Vec<ArrayRef> = vec![Arc::new(ties)];
         if types.fields().len() > 1 {
-            let rows = Vec::from_iter(self.order[first..][..len].iter().map(|row| self.locate(*row)));
+            let rows = Vec::from_iter(keys.iter().map(|key| self.locate(key.index())));
             for column in 1..types.fields().len() {
                 let parts = Vec::from_iter(self.batches.iter().map(|batch| batch.column(column).as_ref()));
                 columns.push(interleave(&parts, &rows)?);
             }
         }
-        Ok((RecordBatch::try_new(types, columns)?, self.groups.slice(first, len)))
+        let groups = self.groups.as_ref().map_or_else(|| vec![0; len].into(), |all| all.slice(first, len));
+        Ok((RecordBatch::try_new(types, columns)?, groups))
     }
 
     /// Returns the row numbers and the computed values of the input batch at `index`. `values` holds the computed

@@ -7,10 +7,11 @@ use super::aggregate::AggregateState;
 use super::groups::ScanGroups;
 use super::held::{HeldArguments, HeldValues, ScanBatch};
 use super::numbered::NumberedRows;
-use super::order::{SortedPartition, UnsortedPartition};
+use super::order::UnsortedPartition;
 use super::state::CallState;
 use super::{ChunkCodec, KeyedChunks, WindowError, key_column, key_rows, span_rows};
 use crate::encode::decode_arrow;
+use crate::tasks::map_in_order;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
@@ -18,6 +19,7 @@ use arrow_schema::ArrowError;
 use arrow_select::take::take;
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::windows::{WindowPass, WindowScan};
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -50,6 +52,7 @@ pub struct PartitionScan<'a> {
     /// both.
     running: Vec<CallState<'a>>,
     aggregates: Vec<AggregateState>,
+    threads: usize,
 }
 
 impl<'a> PartitionScan<'a> {
@@ -66,13 +69,19 @@ impl<'a> PartitionScan<'a> {
             }
         }
         let (arguments, values) = (ChunkCodec::new(&types)?, ChunkCodec::new(&scan.types)?);
-        Ok(Self { scan, arguments, values, held: None, groups: ScanGroups::default(), running, aggregates })
+        Ok(Self { scan, arguments, values, held: None, groups: ScanGroups::default(), running, aggregates, threads: 1 })
     }
 
     /// Makes [`Self::run`] return the values instead of writing chunks, provided that all of them fit in `budget`.
     #[must_use]
     pub fn holding(self, budget: Option<&Arc<ByteBudget>>) -> Self {
         Self { held: budget.and_then(HeldValues::empty), ..self }
+    }
+
+    /// Lets the scan sort and gather its rows on this many threads.
+    #[must_use]
+    pub fn with_threads(self, threads: usize) -> Self {
+        Self { threads, ..self }
     }
 
     /// Runs the scan. `read` is called once per pass, and must feed its callback this partition's chunk from every
@@ -136,28 +145,33 @@ impl<'a> PartitionScan<'a> {
             self.hold(chunk, &mut rows)?;
             write(Vec::new(), self.memory_bytes() + rows.memory_bytes() as u64)
         })?;
-        let rows = rows.sort(self.scan.is_reversed, self.groups.len());
-        let mut held = rows.memory_bytes();
+        if self.scan.is_reversed {
+            rows.reverse();
+        }
+        let threads = self.threads;
+        let rows = rows.sort(self.groups.len(), threads).map_err(|error| WindowError::Arguments(error.into()))?;
+        let (mut held, mut indexes) = (rows.memory_bytes(), Vec::from_iter(0..rows.sorted_batches()));
+        let sorted_batch = |index| rows.sorted_batch(index);
         while self.is_aggregating() {
-            for index in 0..rows.sorted_batches() {
-                let (batch, groups) = rows.sorted_batch(index).map_err(WindowError::from)?;
+            gather_in_order(indexes.clone(), threads, &sorted_batch, &mut |_, (batch, groups)| {
                 self.aggregate(&batch, groups.values())?;
-                write(Vec::new(), self.memory_bytes() + held as u64)?;
-            }
+                write(Vec::new(), self.memory_bytes() + held as u64)
+            })?;
             self.end_pass()?;
         }
-        let mut values = Vec::new();
-        for step in 0..rows.sorted_batches() {
-            let batch = self.compute_sorted(&rows, step)?;
-            held += batch.iter().map(Array::get_array_memory_size).sum::<usize>();
-            values.push(batch);
-            write(Vec::new(), self.memory_bytes() + held as u64)?;
-        }
         if self.scan.is_reversed {
-            values.reverse();
+            indexes.reverse();
         }
-        (0..rows.input_batches())
-            .try_for_each(|index| write(self.restore(&rows, &values, index)?, self.memory_bytes() + held as u64))?;
+        let mut values = vec![Vec::new(); indexes.len()];
+        gather_in_order(indexes, threads, &sorted_batch, &mut |index, (batch, groups)| {
+            values[index] = self.compute(&batch, &groups, &|row| rows.row_number(index, row))?;
+            held += values[index].iter().map(Array::get_array_memory_size).sum::<usize>();
+            write(Vec::new(), self.memory_bytes() + held as u64)
+        })?;
+        let in_input_order = |index| rows.in_input_order(&values, index);
+        gather_in_order((0..rows.input_batches()).collect(), threads, &in_input_order, &mut |_, columns| {
+            write(self.emit_spans(columns)?, self.memory_bytes() + held as u64)
+        })?;
         Ok(self.take_held())
     }
 
@@ -264,23 +278,10 @@ impl<'a> PartitionScan<'a> {
         Ok(())
     }
 
-    /// Computes the window function results for the `step`-th sorted batch, counted in the scan's direction.
-    fn compute_sorted(&mut self, rows: &SortedPartition, step: usize) -> Result<Vec<ArrayRef>, WindowError> {
-        let index = if self.scan.is_reversed { rows.sorted_batches() - 1 - step } else { step };
-        let (batch, groups) = rows.sorted_batch(index)?;
-        self.compute(&batch, &groups, &|row| rows.row_number(index, row))
-    }
-
-    /// Returns the result chunks for the input batch at `index`, gathered from `values`, the results of all sorted
-    /// batches.
-    fn restore(
-        &mut self,
-        rows: &SortedPartition,
-        values: &[Vec<ArrayRef>],
-        index: usize,
-    ) -> Result<KeyedChunks, WindowError> {
+    /// Returns the result chunks for the row numbers and values of a batch in input order.
+    fn emit_spans(&mut self, columns: Vec<ArrayRef>) -> Result<KeyedChunks, WindowError> {
         let mut chunks = Vec::new();
-        let batch = RecordBatch::try_new(Arc::clone(&self.scan.types), rows.in_input_order(values, index)?)?;
+        let batch = RecordBatch::try_new(Arc::clone(&self.scan.types), columns)?;
         for (key, span) in self.spans(&batch) {
             self.emit(key, batch.slice(span.start, span.len()), &mut chunks)?;
         }
@@ -349,4 +350,19 @@ impl<'a> PartitionScan<'a> {
         }
         Ok(columns)
     }
+}
+
+/// Gathers the batches at `indexes` on `threads` threads, and passes each with its index to `take`, in order.
+fn gather_in_order<T: Send, E: From<WindowError>>(
+    indexes: Vec<usize>,
+    threads: usize,
+    gather: &(dyn Fn(usize) -> Result<T, ArrowError> + Sync),
+    take: &mut dyn FnMut(usize, T) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut failure = None;
+    let ended = map_in_order(indexes, threads, &|index| (index, gather(index)), &mut |(index, batch)| {
+        failure = batch.map_err(|error| WindowError::from(error).into()).and_then(|batch| take(index, batch)).err();
+        if failure.is_some() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
+    });
+    failure.map_or_else(|| Ok(ended.map_err(|error| WindowError::Arguments(error.into()))?), Err)
 }

@@ -167,11 +167,15 @@ fn output_of(spec: &JobSpec, input: &ProgramInput, rows: u64, route: Route) -> R
             })
         };
         let mut keys = Vec::new();
-        let values = PartitionScan::new(pass, scan).unwrap().holding(budget.as_ref()).run(&read, &mut |more, _| {
-            keys.extend(more.iter().map(|(key, _)| *key));
-            chunks.extend(more.into_iter().map(|(_, chunk)| Bytes::from(chunk)));
-            Ok(())
-        });
+        let threads = if budget.is_some() { 3 } else { 1 };
+        let values = PartitionScan::new(pass, scan).unwrap().holding(budget.as_ref()).with_threads(threads).run(
+            &read,
+            &mut |more, _| {
+                keys.extend(more.iter().map(|(key, _)| *key));
+                chunks.extend(more.into_iter().map(|(_, chunk)| Bytes::from(chunk)));
+                Ok(())
+            },
+        );
         held.extend(values?.map(Arc::new));
         assert!(scan.is_reversed || keys.is_sorted());
     }
