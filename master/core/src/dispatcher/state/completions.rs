@@ -73,7 +73,8 @@ impl DispatcherState {
         let is_shared_record = !entry.admitted.has_row_results() && self.ctx.store().is_shared();
         let len_max = if is_shared_record { reducing::SHARED_RECORD_BYTES_MAX } else { SHARD_OUTPUT_BYTES_MAX };
         if len > len_max {
-            let message = format!("a shard made {len} bytes of output, over the limit of {len_max}");
+            let remedy = if entry.admitted.has_row_results() { "; select fewer or shorter columns" } else { "" };
+            let message = format!("a shard made {len} bytes of output, over the limit of {len_max}{remedy}");
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
         // Check that the disk has space for the shard's record. Space for result rows is reserved before they are
