@@ -21,6 +21,7 @@ use quipu_spec::ids::NodeId;
 use quipu_spec::job::{JobSpec, QueueOptions};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The default number of shards to verify. A job with at most this many shards is verified in full; of a larger job,
 /// about this many shards are verified.
@@ -47,6 +48,8 @@ pub struct Recheck {
     /// The digest of the original job's result, if that job has reductions.
     document: Option<[u8; 32]>,
     found: Mutex<VerifiedShards>,
+    /// Whether a shard has ended at another row than the original, so that their digests cannot be compared.
+    has_other_rows: AtomicBool,
     sign: Option<SignBytes>,
 }
 
@@ -114,7 +117,15 @@ impl Recheck {
         read.map_err(store_error)?;
         let found = Mutex::new(VerifiedShards { shards_total, ..VerifiedShards::default() });
         let rows_total = record.rows_total.unwrap_or(record.rows_done);
-        Ok(Self { statement, rows_total, made, document, found, sign: opener.sign.clone() })
+        Ok(Self {
+            statement,
+            rows_total,
+            made,
+            document,
+            found,
+            has_other_rows: false.into(),
+            sign: opener.sign.clone(),
+        })
     }
 
     /// Returns whether the recheck compares the digests of shards, rather than a result document.
@@ -148,6 +159,8 @@ impl Recheck {
         let (Some(made), OutputRecord::Inline(digest)) = (self.made.get(&first_row), output) else { return };
         if made.rows == rows {
             self.count((first_row, rows), made.digest[..] == digest[..], made.by.as_ref(), again_by);
+        } else {
+            self.has_other_rows.store(true, Ordering::Relaxed);
         }
     }
 
@@ -171,6 +184,13 @@ impl Recheck {
             self.count((0, self.rows_total), document.as_bytes() == before, None, None);
         }
         let mut verified = self.found.lock().clone();
+        if verified.shards == 0 && self.has_other_rows.load(Ordering::Relaxed) {
+            let message = format!(
+                "no shard of job {} can be compared, because this version ends its shards at other rows; run it again",
+                self.statement.job
+            );
+            return Err(ServiceError::new(Code::NotVerifiable, message));
+        }
         verified.at_ms = unix_ms();
         verified.differing.sort_by_key(|rows| rows.first_row);
         let statement = Statement { verified, ..self.statement.clone() };

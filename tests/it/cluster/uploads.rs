@@ -178,5 +178,6 @@ fn row_groups_of_long_rows_end_by_size_as_in_an_embedded_run() {
     assert!(remote == local);
     let footer = ParquetMetaDataReader::new().parse_and_finish(&bytes::Bytes::from(local)).expect("a footer");
     assert_eq!(Vec::from_iter(footer.row_groups().iter().map(|group| group.num_rows())), [24_576, 24_576, 848]);
-    cluster.output(&["job", "verify", "1"]);
+    let statement = cluster.output(&["job", "verify", "1"]);
+    assert!(statement.contains("3 of 3"), "{statement}");
 }
