@@ -199,7 +199,7 @@ impl Job {
         };
         job.skip_taken();
         for CutShard { rows: RowRange { first_row, rows }, made_by } in &done.cut {
-            if job.adopt(*first_row, *rows)
+            if job.open_ahead(*first_row, *rows)
                 && let Some(shard) = job.shards.get_mut(first_row)
             {
                 shard.failed_on.extend(made_by.as_ref().map(node_key));
@@ -375,15 +375,18 @@ impl Job {
     /// Creates a shard for the rows of an attempt from an older epoch. Returns false if the rows are not whole
     /// granules, or are already done or in another shard.
     pub(crate) fn adopt(&mut self, first_row: u64, rows: u64) -> bool {
-        if rows == 0 {
-            return false;
-        }
         let Some(end_row) = first_row.checked_add(rows) else { return false };
         let granule = self.plan.granule;
         let is_last = self.rows_final && end_row == self.rows_known;
         let is_whole = first_row.is_multiple_of(granule) && (end_row.is_multiple_of(granule) || is_last);
+        is_whole && self.open_ahead(first_row, rows)
+    }
+
+    /// Creates a shard for any rows that the cursor has not passed. Returns false if some are done or in another shard.
+    fn open_ahead(&mut self, first_row: u64, rows: u64) -> bool {
+        let Some(end_row) = first_row.checked_add(rows) else { return false };
         let is_taken = self.taken_ahead.range(..end_row).next_back().is_some_and(|(_, &taken)| taken > first_row);
-        if !is_whole || is_taken || first_row < self.cursor || end_row > self.end_row() {
+        if rows == 0 || is_taken || first_row < self.cursor || end_row > self.end_row() {
             return false;
         }
         self.open(first_row, rows);

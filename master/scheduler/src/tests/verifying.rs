@@ -162,3 +162,13 @@ fn recomputed_shard_prefers_a_node_that_has_not_run_it() {
     let effects = fixture.complete(first[0]);
     assert_eq!(rows(leases(&effects)), [(60, 40)], "a node repeats its own shard if no other is left");
 }
+
+#[test]
+fn recomputed_shard_keeps_its_rows_within_a_granule() {
+    let mut fixture = Fixture::new();
+    let cut = vec![CutShard { rows: RowRange { first_row: 30, rows: 40 }, made_by: None }];
+    let done = Done { cut, ..done(&[(0, 30), (70, 930)], 3, None) };
+    fixture.step(SchedulerEvent::JobRecovered { job: JOB, plan: JobPlan { granule: 50, ..plan(1_000) }, done });
+    let sent = leases(&fixture.join(1, 1, 2));
+    assert_eq!(Vec::from_iter(sent.iter().map(|sent| (sent.first_row, sent.rows))), [(30, 40)]);
+}
