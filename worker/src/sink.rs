@@ -91,7 +91,7 @@ pub(crate) fn write_rows(
     estimates: ResultEstimates,
     memory: &RunMemory,
 ) -> Result<Bytes, AttemptFailure> {
-    let (spec, JobSink { dataset: sink, only_compares, enums, .. }) = (&files.task.job.spec, files.sink);
+    let (spec, JobSink { dataset: sink, enums, .. }) = (&files.task.job.spec, files.sink);
     let bad_rows = |error: io::Error| final_failure(Code::BadField, error.to_string());
     let is_decoded = spec.format == RowFormat::Parquet && !sink.partition_by.is_empty();
     let bytes = if is_decoded { split::decoded_bytes(&rows).map_err(bad_rows)? } else { 0 };
@@ -140,7 +140,7 @@ pub(crate) fn write_rows(
         let (position, number) = (position + number / POSITION_FILES, number % POSITION_FILES);
         let suffix = format!("{position:016x}-{number:04}-{}", &blake3[..DIGEST_DIGITS]);
         let path = format!("{dirs}{}", file_name(&sink.run, &suffix, spec.format));
-        if !only_compares {
+        if !files.task.job.is_recheck {
             // Use a staging path only if a worker commits. A client that commits the job itself expects the final
             // paths.
             let stored = if spec.worker_commits() { staged_path(&path) } else { path.clone() };

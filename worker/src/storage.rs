@@ -34,7 +34,7 @@ pub(crate) fn guarded(
         return execute().map_err(|failure| finalize_if_unreadable(failure, task, storage));
     }
     let own = probed(storage);
-    let sink = task.job.sink.get().filter(|sink| !sink.only_compares);
+    let sink = if task.job.is_recheck { None } else { task.job.sink.get() };
     let dir = sink.map(|sink| normalized_dir(&sink.dataset.folder));
     let output_fault = |problem| AttemptFailure::storage(StorageFault::Output(problem));
     let (stage, proof) = (Stage::from_id(task.lease.job), task.proof.as_deref());

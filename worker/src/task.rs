@@ -23,9 +23,6 @@ use std::sync::{Arc, OnceLock};
 #[derive(Debug)]
 pub struct JobSink {
     pub dataset: DatasetSink,
-    /// Whether the job only verifies an earlier job. It must then not write, because the dataset may have been replaced
-    /// since.
-    pub only_compares: bool,
     pub watch: quipu_dataset::RunWatch,
     pub enums: quipu_dataset::EnumColumns,
 }
@@ -36,6 +33,9 @@ pub struct OpenJob {
     pub spec: Arc<JobSpec>,
     /// W3C trace context of the client's command.
     pub traceparent: Option<String>,
+    /// Whether the job only verifies an earlier job. It must then not write, because the dataset may have been replaced
+    /// since. Its shards end where the recorded ones do, whichever release has cut those.
+    pub is_recheck: bool,
     pub fingerprints: Fingerprints,
     pub limits: FormulaLimits,
     tier: TierChoice,
@@ -65,6 +65,7 @@ impl OpenJob {
             id,
             spec,
             traceparent,
+            is_recheck: false,
             limits,
             tier,
             start: OnceLock::new(),

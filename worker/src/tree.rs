@@ -230,7 +230,13 @@ mod tests {
         let send = |command| agent.cast(AgentMessage::Core(CoreEvent::Commanded(command))).expect("agent lives");
         send(WorkerCommand::Welcome { epoch: Epoch(1), lease_ttl_ms: 1000, store: uuid::Uuid::nil() });
         let spec = Arc::new(JobSpec::new(JobKind::Eval { formulas: vec![] }));
-        send(WorkerCommand::OpenJob { job: JobId(1), spec, limits: FormulaLimits::default(), traceparent: None });
+        send(WorkerCommand::OpenJob {
+            job: JobId(1),
+            spec,
+            limits: FormulaLimits::default(),
+            traceparent: None,
+            is_recheck: false,
+        });
         let lease = |attempt| Lease { epoch: Epoch(1), job: JobId(1), shard: ShardId(0), attempt: AttemptId(attempt) };
         let run = |attempt| {
             let input = ShardInput::Formulas(vec!["1 + 2".into()]);

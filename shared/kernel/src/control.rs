@@ -20,6 +20,7 @@ pub struct RunControl {
     rows_done: AtomicU64,
     deadline: Option<Instant>,
     keeps_errors: bool,
+    has_fixed_end: bool,
     namespace: Option<Namespace>,
 }
 
@@ -55,6 +56,17 @@ impl RunControl {
     /// Returns whether the output lists every failed row.
     pub fn keeps_errors(&self) -> bool {
         self.keeps_errors
+    }
+
+    /// Sets whether the run renders all its rows, however large its output or its Parquet row group becomes.
+    #[must_use]
+    pub fn with_fixed_end(self, has_fixed_end: bool) -> Self {
+        Self { has_fixed_end, ..self }
+    }
+
+    /// Returns whether the run renders all its rows, instead of leaving some to another shard.
+    pub fn has_fixed_end(&self) -> bool {
+        self.has_fixed_end
     }
 
     /// Returns the time by which the run must end.

@@ -23,4 +23,4 @@ pub mod trust;
 pub mod wire;
 
 /// The version of the messages in [`wire`]. A node with another version is refused, and the error states both versions.
-pub const PROTOCOL_VERSION: u32 = 21;
+pub const PROTOCOL_VERSION: u32 = 22;

@@ -147,6 +147,8 @@ pub enum WorkerCommand {
         limits: FormulaLimits,
         /// W3C trace context of the client's command.
         traceparent: Option<String>,
+        /// Whether the job repeats recorded shards of an earlier job, to compare their digests.
+        is_recheck: bool,
     },
     /// Tells the worker that the job has ended, so the worker must stop the job's attempts and drop its state.
     CloseJob {
@@ -204,12 +206,10 @@ pub enum WorkerCommand {
         offset: u64,
         bytes: Bytes,
     },
-    /// Follows [`Self::OpenJob`] if workers write the job's rows to storage. With `only_compares`, files are encoded
-    /// but not written.
+    /// Follows [`Self::OpenJob`] if workers write the job's rows to storage.
     WriteFiles {
         job: JobId,
         sink: Box<DatasetSink>,
-        only_compares: bool,
     },
     /// A follower's answer to [`WorkerEvent::LeaderWanted`].
     DialLeader {

@@ -326,16 +326,18 @@ impl WorkerCore {
                 tracing::error!(error = reason, "the master refuses this worker");
                 self.is_refused = true;
             }
-            WorkerCommand::OpenJob { job, spec, limits, traceparent } => {
-                self.jobs.insert(job, Arc::new(OpenJob::new(job, spec, limits, self.identity.tier, traceparent)));
+            WorkerCommand::OpenJob { job, spec, limits, traceparent, is_recheck } => {
+                let mut opened = OpenJob::new(job, spec, limits, self.identity.tier, traceparent);
+                opened.is_recheck = is_recheck;
+                self.jobs.insert(job, Arc::new(opened));
             }
             WorkerCommand::BeginPass { job, start } => {
                 self.jobs.get(&job).into_iter().for_each(|job| job.begin_pass(&start));
             }
-            WorkerCommand::WriteFiles { job, sink, only_compares } => {
+            WorkerCommand::WriteFiles { job, sink } => {
                 if let Some(job) = self.jobs.get(&job) {
                     let (watch, enums) = Default::default();
-                    job.sink.get_or_init(|| JobSink { dataset: *sink, only_compares, watch, enums });
+                    job.sink.get_or_init(|| JobSink { dataset: *sink, watch, enums });
                 }
             }
             WorkerCommand::CloseJob { job } => self.close_job(job, effects),
@@ -475,7 +477,7 @@ impl WorkerCore {
             ShardInput::Groups(ranges) => (TaskInput::Groups(ranges), None),
             ShardInput::Pulled { len } => {
                 let (input, bytes) = if len > SHARD_INPUT_BYTES_MAX {
-                    let spilled = SpilledInput::new(job.spec.queue.namespace.clone(), lease.job.owner());
+                    let spilled = SpilledInput::new(job.spec.queue.namespace.clone(), lease.job.owner(), len);
                     (TaskInput::Spilled(Arc::new(spilled)), BytesMut::new())
                 } else {
                     (TaskInput::Here(ProgramInput::Records(Bytes::new())), BytesMut::with_capacity(len as usize))
@@ -487,7 +489,9 @@ impl WorkerCore {
         // them later.
         let keeps_errors = matches!(Stage::from_id(lease.job), Some(Stage::Window(..))) && !job.spec.fails_with(1);
         let control = RunControl::new(deadline).with_namespace(job.spec.queue.namespace.clone());
-        let (control, runs) = (Arc::new(control.with_all_errors(keeps_errors)), RunSources::default());
+        let control =
+            control.with_all_errors(keeps_errors).with_fixed_end(job.is_recheck && lease.job == lease.job.owner());
+        let (control, runs) = (Arc::new(control), RunSources::default());
         Ok((
             ShardTask {
                 lease,
@@ -557,7 +561,9 @@ impl WorkerCore {
                 _ => transfer.bytes.extend_from_slice(&chunk),
             }
         }
-        if transfer.received < transfer.len {
+        // The executor reports why an input could not be spilled.
+        let has_failed = matches!(&queued.task.input, TaskInput::Spilled(input) if input.has_failed());
+        if transfer.received < transfer.len && !has_failed {
             self.pull(lease, effects);
         } else if let (Some(transfer), TaskInput::Here(input)) = (queued.transfer.take(), &mut queued.task.input) {
             *input = ProgramInput::Records(transfer.bytes.freeze());

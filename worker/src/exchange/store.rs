@@ -130,15 +130,20 @@ impl RunStore {
         Arc::clone(jobs.entry(job).or_insert_with(new))
     }
 
-    /// Appends to a file that counts as spill space of a job, but is freed by its owner.
+    /// Appends to a file that counts as spill space of a job, but is freed by its owner. Fails unless the space would let
+    /// the file grow to `len` bytes.
     pub(super) fn spill_for(
         &self,
         namespace: &Namespace,
         job: JobId,
-        to: &mut SpillFile,
+        (to, len): (&mut SpillFile, u64),
         bytes: &[u8],
     ) -> io::Result<()> {
-        self.spill(&self.job(namespace, job), to, bytes).map(drop)
+        let job = self.job(namespace, job);
+        if to.is_none() {
+            drop(job.disk.charge(len).map_err(|over| self.spill_error(&io::Error::other(over)))?);
+        }
+        self.spill(&job, to, bytes).map(drop)
     }
 
     /// Appends to a file. Returns the file and the offset of `bytes`.
@@ -163,8 +168,11 @@ impl RunStore {
             charge.absorb(more);
             Ok((Arc::clone(file), offset))
         };
-        let directory = self.directory.display();
-        append().map_err(|error| io::Error::other(format!("spill to {directory} (worker.spill_dir): {error}")))
+        append().map_err(|error| self.spill_error(&error))
+    }
+
+    fn spill_error(&self, cause: &io::Error) -> io::Error {
+        io::Error::other(format!("spill to {} (worker.spill_dir): {cause}", self.directory.display()))
     }
 
     fn find(&self, namespace: &Namespace, job: JobId, run: &StageRun) -> Option<Arc<[RunSegment]>> {

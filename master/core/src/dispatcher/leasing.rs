@@ -66,8 +66,8 @@ impl Leasing<'_> {
         }
         if self.peers.open_job(worker, lease.job) {
             let (spec, traceparent) = (Arc::clone(&entry.admitted.lean_spec), entry.traceparent.clone());
-            let limits = self.ctx.args.formula_limits.clone();
-            self.peers.send(worker, WorkerCommand::OpenJob { job: lease.job, spec, limits, traceparent });
+            let (limits, is_recheck) = (self.ctx.args.formula_limits.clone(), entry.recheck.is_some());
+            self.peers.send(worker, WorkerCommand::OpenJob { job: lease.job, spec, limits, traceparent, is_recheck });
             if let (Some(scan), Some(order), Some(peer)) = (&entry.scan, entry.block_order(), self.peers.get(worker)) {
                 peer.link.share_scan(lease.job, ScannedInput { scan: Arc::clone(&scan.text), order });
             }
@@ -76,8 +76,7 @@ impl Leasing<'_> {
                     // Workers start a new file after this many rows: the requested count, as rounded by the job's plan.
                     sink.file_rows = Some(entry.admitted.plan.granule);
                 }
-                let (sink, only_compares) = (Box::new(sink), entry.recheck.is_some());
-                self.peers.send(worker, WorkerCommand::WriteFiles { job: lease.job, sink, only_compares });
+                self.peers.send(worker, WorkerCommand::WriteFiles { job: lease.job, sink: Box::new(sink) });
             }
             if let Some(start) = entry.recorded().start.clone() {
                 self.peers.send(worker, WorkerCommand::BeginPass { job: lease.job, start });
@@ -112,9 +111,8 @@ impl Leasing<'_> {
         let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return };
         if self.peers.open_job(worker, lease.job) {
             let (job, spec, limits) = (lease.job, abort.spec, self.ctx.args.formula_limits.clone());
-            self.peers.send(worker, WorkerCommand::OpenJob { job, spec, limits, traceparent: None });
-            self.peers
-                .send(worker, WorkerCommand::WriteFiles { job, sink: Box::new(abort.sink), only_compares: false });
+            self.peers.send(worker, WorkerCommand::OpenJob { job, spec, limits, traceparent: None, is_recheck: false });
+            self.peers.send(worker, WorkerCommand::WriteFiles { job, sink: Box::new(abort.sink) });
         }
         let (first_row, rows, input, runs) = (0, 1, ShardInput::Generated, RunSources::default());
         let proof = self.proof_of(lease.job, worker);

@@ -644,7 +644,9 @@ impl<'a> Shard<'a> {
                 }
                 // A Parquet shard ends at every full row group and nowhere else, so that its files depend only on the
                 // rows.
-                if rows.has_full_row_group() || (self.out.is_long() && self.spec.format != RowFormat::Parquet) {
+                let is_full =
+                    if self.spec.format == RowFormat::Parquet { rows.has_full_row_group() } else { self.out.is_long() };
+                if is_full && !self.task.control.has_fixed_end() {
                     rows_left = range.end.saturating_sub(block.first_row + len);
                     break;
                 }

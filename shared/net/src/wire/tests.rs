@@ -193,7 +193,7 @@ fn specs() -> Vec<JobSpec> {
 
 fn open_job(spec: JobSpec) -> WorkerCommand {
     let (limits, traceparent) = (FormulaLimits::default(), Some("00-trace".into()));
-    WorkerCommand::OpenJob { job: JobId(300), spec: Arc::new(spec), limits, traceparent }
+    WorkerCommand::OpenJob { job: JobId(300), spec: Arc::new(spec), limits, traceparent, is_recheck: true }
 }
 
 fn commands() -> Vec<WorkerCommand> {
@@ -250,7 +250,6 @@ fn commands() -> Vec<WorkerCommand> {
                 file_rows: Some(300),
                 compression: Some("c".into()),
             }),
-            only_compares: true,
         },
         WorkerCommand::DialLeader { address },
         WorkerCommand::Exchange(ExchangeCommand::ReadRun {

@@ -296,6 +296,7 @@ impl BatchSink for Rendered {
             BatchWriter::Parquet(writer) => {
                 let mut encoded = Vec::new();
                 writer.write_batch(first_row, batch, &rows, &mut encoded).map_err(unconvertible)?;
+                writer.end_full_row_group(&mut encoded).map_err(unconvertible)?;
                 out.write_all(&encoded)
             }
             BatchWriter::Arrow(writer) => {

@@ -206,6 +206,7 @@ impl BlockWriter {
             Self::Columnar(writer) => {
                 let mut encoded = Vec::new();
                 writer.write_block(block, &rows, &mut encoded).map_err(unconvertible)?;
+                writer.end_full_row_group(&mut encoded).map_err(unconvertible)?;
                 out.write_all(&encoded)
             }
         }

@@ -116,9 +116,17 @@ impl ColumnarWriter {
         }
     }
 
-    /// Returns whether the current Parquet row group is so large that it ends with the current block.
+    /// Returns whether the current Parquet row group is so large that it should end with the current block.
     pub fn has_full_row_group(&self) -> bool {
         matches!(&self.encoder, RowEncoder::Parquet(groups) if groups.is_full())
+    }
+
+    /// Ends the current Parquet row group if it [is full](Self::has_full_row_group).
+    ///
+    /// # Errors
+    /// The output can't be encoded.
+    pub fn end_full_row_group(&mut self, out: &mut Vec<u8>) -> Result<(), ColumnarWriteError> {
+        if self.has_full_row_group() { self.finish(out) } else { Ok(()) }
     }
 
     /// Appends the shard's remaining buffered rows.

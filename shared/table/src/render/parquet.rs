@@ -1,8 +1,8 @@
 //! Output as Parquet: workers encode whole row groups, and the writer of the file concatenates them.
 //!
-//! A row group ends at each multiple of [`group_rows`], and after a block that takes it to [`GROUP_BYTES`]. Shards begin
-//! only where a group ends, so the file does not depend on them. In transit, each group is a part: a small Parquet file
-//! prefixed with its length. A part without rows comes first, and names the columns.
+//! A row group ends at each multiple of [`group_rows`], and the caller ends it after a block that takes it to
+//! [`GROUP_BYTES`]. Shards begin only where a group ends, so the file does not depend on them. In transit, each group is a
+//! part: a small Parquet file prefixed with its length. A part without rows comes first, and names the columns.
 
 use super::footer::{FooterWriter, MAGIC, chunk_range};
 use super::row_group::RowGroupWriter;
@@ -146,8 +146,6 @@ pub(super) struct ParquetGroups {
     /// The writer of the current row group. `end` is the row after that group.
     group: Option<RowGroupWriter>,
     end: u64,
-    /// The first row of the last block, which may be written in several batches.
-    block_start: u64,
 }
 
 impl ParquetGroups {
@@ -156,7 +154,7 @@ impl ParquetGroups {
         // Drop the schema's metadata here, because only the output's header (its first part, without rows) carries the
         // metadata.
         let schema = Arc::new(Schema::new(schema.fields().clone()));
-        Self { schema, group_rows, group: None, end: 0, block_start: 0 }
+        Self { schema, group_rows, group: None, end: 0 }
     }
 
     /// Returns the first bytes of the output: a length-prefixed Parquet file that has the schema but no rows.
@@ -170,8 +168,7 @@ impl ParquetGroups {
 
     /// Adds the rows of a block that begins with `first_row`.
     pub(super) fn write(&mut self, first_row: u64, batch: &RecordBatch, out: &mut Vec<u8>) -> Result<()> {
-        let begins_block = std::mem::replace(&mut self.block_start, first_row) != first_row;
-        if first_row >= self.end || (begins_block && self.is_full()) {
+        if first_row >= self.end {
             self.finish(out)?;
             self.end = (first_row / self.group_rows + 1) * self.group_rows;
         }

@@ -21,7 +21,13 @@ fn open(bench: &mut Bench, namespace: &str, shards: std::ops::Range<u64>) {
     spec.lookups.insert("l".into(), lookup);
     spec.queue.namespace = namespace.parse().expect("a name");
     let limits = Default::default();
-    bench.command(WorkerCommand::OpenJob { job: JobId(1), spec: spec.into(), limits, traceparent: None });
+    bench.command(WorkerCommand::OpenJob {
+        job: JobId(1),
+        spec: spec.into(),
+        limits,
+        traceparent: None,
+        is_recheck: false,
+    });
     shards.for_each(|shard| bench.lease(shard, ShardInput::Generated));
 }
 

@@ -53,7 +53,13 @@ impl Bench {
         assert!(matches!(bench.sent.pop(), Some(WorkerEvent::Joined(_))));
         bench.command(WorkerCommand::Welcome { epoch: EPOCH, lease_ttl_ms: 1000, store: uuid::Uuid::nil() });
         let limits = FormulaLimits::default();
-        bench.command(WorkerCommand::OpenJob { job: JobId(1), spec: spec(), limits, traceparent: None });
+        bench.command(WorkerCommand::OpenJob {
+            job: JobId(1),
+            spec: spec(),
+            limits,
+            traceparent: None,
+            is_recheck: false,
+        });
         bench
     }
 
@@ -278,6 +284,27 @@ fn large_input_is_spilled_in_order_before_its_shard_runs() {
 }
 
 #[test]
+fn input_that_cannot_be_spilled_is_not_pulled_further() {
+    let config = quipu_node::config::WorkerConfig { spill_bytes_max: 1, ..Default::default() };
+    let mut bench = Bench::new(1, 2);
+    bench.lease(0, ShardInput::Pulled { len: 2 * SHARD_INPUT_BYTES_MAX });
+    let TaskInput::Spilled(input) = &bench.core.queue[0].task.input else { panic!("the input is in memory") };
+    input.append(&crate::exchange::RunStore::new(&config, 0, false), b"a");
+    bench.command(WorkerCommand::DeliverInput { lease: lease(0), offset: 0, bytes: vec![0; CHUNK_BYTES].into() });
+    assert_eq!(bench.executed.len(), 1);
+}
+
+#[test]
+fn shard_of_a_recheck_has_a_fixed_end() {
+    for is_recheck in [false, true] {
+        let (mut bench, limits) = (Bench::new(1, 2), FormulaLimits::default());
+        bench.command(WorkerCommand::OpenJob { job: JobId(1), spec: spec(), limits, traceparent: None, is_recheck });
+        bench.lease(0, ShardInput::Generated);
+        assert_eq!(bench.executed[0].1.control.has_fixed_end(), is_recheck);
+    }
+}
+
+#[test]
 fn executor_restart_fails_only_its_attempt() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
@@ -443,7 +470,7 @@ fn shard_uses_a_spare_slot_if_another_namespace_runs_long_shards() {
         ..(*spec()).clone()
     };
     let (spec, limits) = (Arc::new(other), FormulaLimits::default());
-    bench.command(WorkerCommand::OpenJob { job: JobId(2), spec, limits, traceparent: None });
+    bench.command(WorkerCommand::OpenJob { job: JobId(2), spec, limits, traceparent: None, is_recheck: false });
     let lease_other = |bench: &mut Bench, shard| {
         let (lease, input) = (Lease { job: JobId(2), ..lease(shard) }, ShardInput::Generated);
         bench.command(WorkerCommand::LeaseShard {

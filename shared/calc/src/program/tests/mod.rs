@@ -73,6 +73,25 @@ fn shard_is_split_when_its_output_is_too_long() {
 }
 
 #[test]
+fn shard_with_a_fixed_end_keeps_a_full_row_group() {
+    let rows = 25 * quipu_spec::BLOCK_ROWS;
+    let axes = vec![Axis { name: "n".into(), values: AxisValues::IntRange { start: 0, stop: rows as i64, step: 1 } }];
+    let spec = JobSpec {
+        format: RowFormat::Parquet,
+        set: (0..50).map(|column| (format!("c{column}"), format!("math::sqrt(n + 0.{column}1)"))).collect(),
+        ..JobSpec::new(JobKind::Sweep { formula: String::new(), name: "result".into(), axes })
+    };
+    let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
+    let memory = memory(1_000 * MEGABYTE);
+    assert!(run(&program, 0..rows, &memory).unwrap().rows_left > 0);
+    let control = Arc::new(RunControl::default().with_fixed_end(true));
+    let output = program.run(0..rows, &ProgramInput::Generated, &control, &memory).unwrap();
+    assert_eq!(output.rows_left, 0);
+    let (first_length, groups) = output.bytes.split_first_chunk().unwrap();
+    assert_eq!(u64::from_le_bytes(*first_length), groups.len() as u64);
+}
+
+#[test]
 fn unencoded_output_is_charged_and_split() {
     let (program, memory) = (long_rows(5_000, "n", RowFormat::Arrow, Vec::new()), memory(1_000 * MEGABYTE));
     let input = (&ProgramInput::Generated, &[][..]);
