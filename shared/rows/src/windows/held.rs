@@ -78,6 +78,19 @@ impl HeldArguments {
         Ok(())
     }
 
+    /// Returns the rows of a partition of `scan`, or `None` for all rows.
+    fn rows_of(&self, scan: &WindowScan, partition: Option<u64>) -> Result<Option<UInt32Array>, ArrowError> {
+        let Some(partition) = partition else { return Ok(None) };
+        let mut members = self.members.lock();
+        self.divide(scan, &mut members)?;
+        Ok(members.get(&partition).cloned())
+    }
+
+    /// Like [`Self::batch`], but returns only the row numbers.
+    pub(super) fn row_numbers(&self, scan: &WindowScan, partition: Option<u64>) -> Result<RecordBatch, ArrowError> {
+        self.rows.batch(&[0], self.rows_of(scan, partition)?.as_ref())
+    }
+
     /// Returns the arguments of `scan` for one partition, or for all of them. Encoded keys are numbered in `groups`.
     pub(super) fn batch(
         &self,
@@ -85,12 +98,7 @@ impl HeldArguments {
         partition: Option<u64>,
         groups: &mut ScanGroups,
     ) -> Result<ScanBatch, ArrowError> {
-        let mut rows = None;
-        if let Some(partition) = partition {
-            let mut members = self.members.lock();
-            self.divide(scan, &mut members)?;
-            rows = members.get(&partition).cloned();
-        }
+        let rows = self.rows_of(scan, partition)?;
         let batch = self.rows.batch(&scan.columns, rows.as_ref())?;
         let keys = self.coded.get(&scan.partitions.start);
         Ok((batch, keys.map(|keys| keys.numbers(scan, partition.zip(rows), groups)).transpose()?))

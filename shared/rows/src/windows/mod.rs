@@ -13,6 +13,7 @@ mod coded;
 mod groups;
 mod held;
 mod kernels;
+mod known;
 mod numbered;
 mod order;
 mod scan;

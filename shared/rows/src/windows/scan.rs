@@ -6,6 +6,7 @@
 use super::aggregate::AggregateState;
 use super::groups::ScanGroups;
 use super::held::{HeldArguments, HeldValues, ScanBatch};
+use super::known::KnownGroups;
 use super::numbered::NumberedRows;
 use super::order::UnsortedPartition;
 use super::state::CallState;
@@ -48,6 +49,7 @@ pub struct PartitionScan<'a> {
     /// The values so far, if they are kept in memory instead of being encoded.
     held: Option<HeldValues>,
     groups: ScanGroups,
+    known: KnownGroups,
     /// The states of running functions, such as `cumsum`. A scan has either `running` states or `aggregates`, never
     /// both.
     running: Vec<CallState<'a>>,
@@ -69,13 +71,14 @@ impl<'a> PartitionScan<'a> {
             }
         }
         let (arguments, values) = (ChunkCodec::new(&types)?, ChunkCodec::new(&scan.types)?);
-        Ok(Self { scan, arguments, values, held: None, groups: ScanGroups::default(), running, aggregates, threads: 1 })
+        let (groups, known) = (ScanGroups::default(), KnownGroups::new(None));
+        Ok(Self { scan, arguments, values, held: None, groups, known, running, aggregates, threads: 1 })
     }
 
     /// Makes [`Self::run`] return the values instead of writing chunks, provided that all of them fit in `budget`.
     #[must_use]
     pub fn holding(self, budget: Option<&Arc<ByteBudget>>) -> Self {
-        Self { held: budget.and_then(HeldValues::empty), ..self }
+        Self { held: budget.and_then(HeldValues::empty), known: KnownGroups::new(budget), ..self }
     }
 
     /// Lets the scan sort and gather its rows on this many threads.
@@ -117,7 +120,7 @@ impl<'a> PartitionScan<'a> {
         if self.scan.is_reversed {
             inputs.reverse();
         }
-        self.held = HeldValues::empty(budget);
+        (self.held, self.known) = (HeldValues::empty(budget), KnownGroups::new(Some(budget)));
         self.advance(&|take| inputs.iter().copied().try_for_each(take), &mut |_, _| Ok(()))
     }
 
@@ -128,16 +131,20 @@ impl<'a> PartitionScan<'a> {
     ) -> Result<Option<HeldValues>, E> {
         if self.scan.order.is_empty() {
             while self.is_aggregating() {
+                let mut position = 0;
                 read(&mut |chunk| {
-                    if let Some((batch, known)) = self.decode(chunk)? {
-                        let groups = self.groups_of(&batch, known)?;
-                        self.aggregate(&batch, &groups)?;
-                    }
+                    position += 1;
+                    self.aggregate_input(position, chunk)?;
                     write(Vec::new(), self.memory_bytes())
                 })?;
                 self.end_pass()?;
             }
-            read(&mut |chunk| write(self.stream(chunk)?, self.memory_bytes()))?;
+            let mut position = 0;
+            read(&mut |chunk| {
+                position += 1;
+                let known = self.known.remove(position);
+                write(self.stream(chunk, known)?, self.memory_bytes())
+            })?;
             return Ok(self.take_held());
         }
         let mut rows = UnsortedPartition::default();
@@ -235,11 +242,21 @@ impl<'a> PartitionScan<'a> {
         if !self.scan.order.is_empty() || self.is_aggregating() {
             return Err(ArrowError::InvalidArgumentError("this scan needs all rows before it has values".into()).into());
         }
-        self.stream(ScanInput::Encoded(chunk))
+        self.stream(ScanInput::Encoded(chunk), None)
     }
 
-    fn stream(&mut self, chunk: ScanInput<'_>) -> Result<KeyedChunks, WindowError> {
-        let Some((batch, known)) = self.decode(chunk)? else { return Ok(Vec::new()) };
+    /// Returns the result chunks of the next input. Its groups are `known` only if a pass of aggregates has kept them.
+    fn stream(&mut self, chunk: ScanInput<'_>, known: Option<Vec<u32>>) -> Result<KeyedChunks, WindowError> {
+        let (batch, known) = match (chunk, known) {
+            // The values of aggregates depend only on the groups, so the arguments need not be gathered again.
+            (ScanInput::Held(arguments, partition), known @ Some(_)) => {
+                (arguments.row_numbers(self.scan, partition)?, known)
+            }
+            (chunk, known) => {
+                let Some((batch, coded)) = self.decode(chunk)? else { return Ok(Vec::new()) };
+                (batch, known.or(coded))
+            }
+        };
         let mut spans = self.spans(&batch);
         if self.scan.is_reversed {
             spans.reverse();
@@ -303,6 +320,19 @@ impl<'a> PartitionScan<'a> {
 
     fn is_aggregating(&self) -> bool {
         self.aggregates.iter().any(|state| state.values().is_none())
+    }
+
+    /// Adds the input at `position` of a pass in input order to the aggregates.
+    fn aggregate_input(&mut self, position: usize, chunk: ScanInput<'_>) -> Result<(), WindowError> {
+        let Some((batch, coded)) = self.decode(chunk)? else { return Ok(()) };
+        let needs_hashing = coded.is_none() && !self.scan.keys.is_empty();
+        let known = coded.or_else(|| self.known.remove(position));
+        let groups = self.groups_of(&batch, known)?;
+        self.aggregate(&batch, &groups)?;
+        if needs_hashing {
+            self.known.insert(position, groups);
+        }
+        Ok(())
     }
 
     fn aggregate(&mut self, batch: &RecordBatch, members: &[u32]) -> Result<(), WindowError> {
