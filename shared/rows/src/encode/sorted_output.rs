@@ -5,7 +5,9 @@
 
 use super::batches::{BatchSink, sortable_sink};
 use super::sorted::{BATCH_BYTES, RowCodec};
-use crate::sort::{ExternalSort, SortRows, SortSpace, bytes_of, concatenated, estimated_bytes, shortest_start};
+use crate::sort::{
+    ExternalSort, SortPart, SortSpace, bytes_of, concatenated, estimated_bytes, shortest_start, sorted_columns,
+};
 use crate::tasks::OrderedTasks;
 use arrow_array::{ArrayRef, RecordBatch};
 use quipu_calc::render::group_rows;
@@ -72,7 +74,7 @@ impl BatchSorter {
         self.sort.finish(unit_rows, &mut |parts| {
             let codec = Arc::clone(&self.codec);
             let task = move || {
-                let (rows, columns) = (parts.iter().map(SortRows::len).sum(), SortRows::sorted_columns(&parts)?);
+                let (rows, columns) = (parts.iter().map(SortPart::len).sum(), sorted_columns(&parts)?);
                 drop(parts);
                 if rows < unit_rows {
                     return Ok(SortedRange::Partial(columns, rows));

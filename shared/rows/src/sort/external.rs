@@ -1,6 +1,7 @@
 //! A stable external merge sort, which keeps its runs in memory for as long as they fit.
 
 use super::merge::{RunMerge, RunPages};
+use super::parts::{SortPart, sorted_rows};
 use super::rows::{SortRows, shortest_start};
 use super::space::SortSpace;
 use super::spill::SortFile;
@@ -68,8 +69,8 @@ struct MemoryRun {
 
 impl MemoryRun {
     /// Sorts `parts`, and divides the first `limit` rows into pages.
-    fn new(parts: &[SortRows], limit: usize, page_bytes: usize) -> io::Result<Self> {
-        let (all, mut run) = (SortRows::sorted(parts, limit)?, Self::default());
+    fn new(parts: &[SortPart], limit: usize, page_bytes: usize) -> io::Result<Self> {
+        let (all, mut run) = (sorted_rows(parts, limit)?, Self::default());
         let page_bytes = page_bytes.max(COLUMN_PAGE_BYTES_MIN * all.columns.len());
         while run.rows < all.len() {
             let rows = shortest_start(run.rows..all.len(), &|rows| all.bytes(rows) >= page_bytes);
@@ -118,7 +119,7 @@ impl ExternalSort {
                     *part = part.before(&threshold)?;
                 }
             }
-            MemoryRun::new(&parts, limit, page_bytes)
+            MemoryRun::new(&Vec::from_iter(parts.into_iter().map(SortPart::from)), limit, page_bytes)
         }))?;
         sorted.map_or(Ok(()), |run| self.hold(run))
     }
@@ -128,7 +129,7 @@ impl ExternalSort {
     pub(crate) fn finish(
         mut self,
         unit_rows: usize,
-        emit: &mut dyn FnMut(Vec<SortRows>) -> io::Result<()>,
+        emit: &mut dyn FnMut(Vec<SortPart>) -> io::Result<()>,
     ) -> io::Result<()> {
         while let Some(run) = self.sorting.pop()? {
             self.hold(run)?;
@@ -142,7 +143,7 @@ impl ExternalSort {
         while let Some(parts) =
             merge.next_range(unit_rows - rows % unit_rows, self.sizes.range_bytes, self.file.as_ref())?
         {
-            rows += parts.iter().map(SortRows::len).sum::<usize>();
+            rows += parts.iter().map(SortPart::len).sum::<usize>();
             emit(parts)?;
         }
         Ok(())
@@ -289,8 +290,8 @@ mod tests {
 
     fn sorted_values(sort: ExternalSort) -> Vec<u32> {
         let mut values = Vec::new();
-        let mut collect = |parts: Vec<SortRows>| {
-            values.extend(SortRows::sorted_columns(&parts)?[0].as_primitive::<UInt32Type>().values());
+        let mut collect = |parts: Vec<SortPart>| {
+            values.extend(crate::sort::sorted_columns(&parts)?[0].as_primitive::<UInt32Type>().values());
             Ok(())
         };
         sort.finish(700, &mut collect).unwrap();
@@ -312,9 +313,9 @@ mod tests {
                 numbers.chunks(150).for_each(|run| push(&mut sort, run, key).unwrap());
                 assert_eq!(sort.spilled.is_empty(), count <= 1 || limit == 0 || memory_bytes == usize::MAX);
                 let mut values = Vec::<u32>::new();
-                let mut collect = |parts: Vec<SortRows>| {
+                let mut collect = |parts: Vec<SortPart>| {
                     let unit = values.len() / 700;
-                    values.extend(SortRows::sorted_columns(&parts)?[0].as_primitive::<UInt32Type>().values());
+                    values.extend(crate::sort::sorted_columns(&parts)?[0].as_primitive::<UInt32Type>().values());
                     assert_eq!((values.len() - 1) / 700, unit);
                     Ok(())
                 };

@@ -4,12 +4,14 @@
 //! All rows of that chunk are among the next `k * step` rows in sort order. `step` shrinks as the range fills, down to
 //! one row.
 
+use super::parts::SortPart;
 use super::rows::{SortRows, shortest_start};
 use super::spill::SortFile;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// The remaining pages of a sorted run. A page has at least one row.
 pub(super) enum RunPages {
@@ -30,23 +32,23 @@ impl RunPages {
 
 struct RunCursor {
     /// The current page, or `None` at the end of the run.
-    page: Option<SortRows>,
+    page: Option<Arc<SortRows>>,
     /// The rows of `page` that belong to the current range.
     taken: Range<usize>,
     /// The rows of earlier pages that belong to the current range.
-    parts: Vec<SortRows>,
+    parts: Vec<SortPart>,
     later: RunPages,
 }
 
 impl RunCursor {
     /// Returns the next rows of the current page, at most `step`.
     fn offer(&self, step: usize) -> Option<(&SortRows, Range<usize>)> {
-        self.page.as_ref().map(|page| (page, self.taken.end..page.len().min(self.taken.end.saturating_add(step))))
+        self.page.as_deref().map(|page| (page, self.taken.end..page.len().min(self.taken.end.saturating_add(step))))
     }
 
     fn end_part(&mut self) {
         if !self.taken.is_empty() {
-            self.parts.extend(self.page.as_ref().map(|page| page.slice(&self.taken)));
+            self.parts.extend(self.page.clone().map(|page| SortPart { page, rows: self.taken.clone() }));
             self.taken.start = self.taken.end;
         }
     }
@@ -59,7 +61,7 @@ impl RunCursor {
         }
         self.end_part();
         self.taken = 0..0;
-        self.page = self.later.next(file)?;
+        self.page = self.later.next(file)?.map(Arc::new);
         Ok(())
     }
 }
@@ -87,7 +89,7 @@ impl RunMerge {
         rows: usize,
         bytes_max: usize,
         file: Option<&SortFile>,
-    ) -> io::Result<Option<Vec<SortRows>>> {
+    ) -> io::Result<Option<Vec<SortPart>>> {
         let (mut wanted, mut bytes) = (rows.min(self.rows_left), 0);
         let mut greatest = (Vec::new(), 0);
         while wanted > 0 && bytes < bytes_max {
@@ -121,7 +123,7 @@ impl RunMerge {
             run.end_part();
             parts.append(&mut run.parts);
         }
-        self.rows_left -= parts.iter().map(SortRows::len).sum::<usize>();
+        self.rows_left -= parts.iter().map(SortPart::len).sum::<usize>();
         Ok((!parts.is_empty()).then_some(parts))
     }
 }

@@ -1,14 +1,11 @@
 //! Rows that are being sorted: an encoded key for each row, and [flat](is_flat) columns.
 
-use super::keys::order;
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, BooleanArray, LargeBinaryArray, UInt32Array, make_array};
-use arrow_buffer::bit_util::unset_bit;
-use arrow_buffer::{ArrowNativeType, BooleanBuffer, Buffer, NullBuffer};
-use arrow_schema::{ArrowError, DataType};
+use arrow_array::{Array, ArrayRef, BooleanArray, LargeBinaryArray};
+use arrow_buffer::BooleanBuffer;
+use arrow_schema::DataType;
 use arrow_select::concat::concat;
 use arrow_select::filter::FilterBuilder;
-use arrow_select::take::take;
 use quipu_calc::table::columnar::unfolded_bytes;
 use std::io;
 use std::ops::Range;
@@ -97,61 +94,4 @@ impl SortRows {
         let columns = self.columns.iter().map(|column| kept(column)).collect::<io::Result<_>>()?;
         Ok(Self { keys: kept(&self.keys)?.as_binary().clone(), columns })
     }
-
-    /// Returns the first `limit` rows of at least one part in sort order. Ties keep the order of the parts.
-    pub(super) fn sorted(parts: &[Self], limit: usize) -> io::Result<Self> {
-        let (keys, order) = Self::order(parts, limit)?;
-        let keys = take(&keys, &order, None).map_err(io::Error::other)?.as_binary().clone();
-        Ok(Self { keys, columns: Self::gather(parts, &order)? })
-    }
-
-    /// Like [`Self::sorted`] for all rows, without their keys.
-    pub(crate) fn sorted_columns(parts: &[Self]) -> io::Result<Vec<ArrayRef>> {
-        Self::gather(parts, &Self::order(parts, usize::MAX)?.1)
-    }
-
-    fn order(parts: &[Self], limit: usize) -> io::Result<(ArrayRef, UInt32Array)> {
-        let keys = Vec::from_iter(parts.iter().map(|part| &part.keys as &dyn Array));
-        let keys = concat(&keys).map_err(io::Error::other)?;
-        let order = order(keys.as_binary(), limit);
-        Ok((keys, order.into()))
-    }
-
-    fn gather(parts: &[Self], order: &UInt32Array) -> io::Result<Vec<ArrayRef>> {
-        let count = parts.iter().map(Self::len).sum();
-        let mut positions = vec![0; count];
-        order.values().iter().zip(0..).for_each(|(row, position)| positions[*row as usize] = position);
-        let column = |index: usize| {
-            let own = Vec::from_iter(parts.iter().map(|part| part.columns[index].as_ref()));
-            match own[0].data_type().primitive_width() {
-                Some(4) if order.len() == count => scattered::<u32>(&own, &positions),
-                // An interval of days and milliseconds has the size of a `u64`, but not its alignment.
-                Some(8) if order.len() == count && !matches!(own[0].data_type(), DataType::Interval(_)) => {
-                    scattered::<u64>(&own, &positions)
-                }
-                // Concatenating a column reads it sequentially, and leaves it in the cache for the random reads.
-                _ => take(&concat(&own)?, order, None),
-            }
-        };
-        (0..parts[0].columns.len()).map(column).collect::<Result<_, _>>().map_err(io::Error::other)
-    }
-}
-
-/// Moves each row of `parts`, whose values are as wide as `T`, to its entry in `positions`.
-fn scattered<T: ArrowNativeType>(parts: &[&dyn Array], mut positions: &[u32]) -> Result<ArrayRef, ArrowError> {
-    let count = positions.len();
-    let (mut values, mut valid) = (vec![T::default(); count], vec![u8::MAX; count.div_ceil(8)]);
-    for part in parts {
-        let (own, data) = (&positions[..part.len()], part.to_data());
-        for (position, value) in own.iter().zip(data.buffer::<T>(0)) {
-            values[*position as usize] = *value;
-        }
-        if let Some(nulls) = data.nulls() {
-            (!nulls.inner()).set_indices().for_each(|row| unset_bit(&mut valid, own[row] as usize));
-        }
-        positions = &positions[part.len()..];
-    }
-    let nulls = NullBuffer::new(BooleanBuffer::new(Buffer::from_vec(valid), 0, count));
-    let data = parts[0].to_data().into_builder().offset(0).len(count).buffers(vec![Buffer::from_vec(values)]);
-    data.nulls(Some(nulls)).build().map(make_array)
 }

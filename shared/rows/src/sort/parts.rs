@@ -1,0 +1,101 @@
+//! Sorts parts of pages together.
+//!
+//! A range of a large sort has a short part of each of hundreds of runs, so a part borrows its page instead of slicing
+//! every column.
+
+use super::keys::order;
+use super::rows::SortRows;
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef, UInt32Array, downcast_primitive_array, make_array};
+use arrow_buffer::bit_util::unset_bit;
+use arrow_buffer::{ArrowNativeType, BooleanBuffer, Buffer, NullBuffer};
+use arrow_schema::{ArrowError, DataType};
+use arrow_select::concat::concat;
+use arrow_select::take::take;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+pub(crate) struct SortPart {
+    pub(super) page: Arc<SortRows>,
+    pub(super) rows: Range<usize>,
+}
+
+impl From<SortRows> for SortPart {
+    fn from(page: SortRows) -> Self {
+        Self { rows: 0..page.len(), page: Arc::new(page) }
+    }
+}
+
+impl SortPart {
+    pub(crate) fn len(&self) -> usize {
+        self.rows.len()
+    }
+}
+
+/// Returns the first `limit` rows of at least one part in sort order. Ties keep the order of the parts.
+pub(super) fn sorted_rows(parts: &[SortPart], limit: usize) -> io::Result<SortRows> {
+    let (keys, order) = key_order(parts, limit)?;
+    let keys = take(&keys, &order, None).map_err(io::Error::other)?.as_binary().clone();
+    Ok(SortRows { keys, columns: gather(parts, &order)? })
+}
+
+/// Like [`sorted_rows`] for all rows, without their keys.
+pub(crate) fn sorted_columns(parts: &[SortPart]) -> io::Result<Vec<ArrayRef>> {
+    gather(parts, &key_order(parts, usize::MAX)?.1)
+}
+
+fn key_order(parts: &[SortPart], limit: usize) -> io::Result<(ArrayRef, UInt32Array)> {
+    let keys = Vec::from_iter(parts.iter().map(|part| part.page.keys.slice(part.rows.start, part.len())));
+    let keys = concat(&Vec::from_iter(keys.iter().map(|keys| keys as &dyn Array))).map_err(io::Error::other)?;
+    let order = order(keys.as_binary(), limit);
+    Ok((keys, order.into()))
+}
+
+fn gather(parts: &[SortPart], order: &UInt32Array) -> io::Result<Vec<ArrayRef>> {
+    let count = parts.iter().map(SortPart::len).sum();
+    let mut positions = vec![0; count];
+    order.values().iter().zip(0..).for_each(|(row, position)| positions[*row as usize] = position);
+    let column = |(index, first): (usize, &ArrayRef)| match first.data_type().primitive_width() {
+        Some(4) if order.len() == count => scattered::<u32>(parts, index, &positions),
+        // An interval of days and milliseconds has the size of a `u64`, but not its alignment.
+        Some(8) if order.len() == count && !matches!(first.data_type(), DataType::Interval(_)) => {
+            scattered::<u64>(parts, index, &positions)
+        }
+        _ => {
+            // Concatenating a column reads it sequentially, and leaves it in the cache for the random reads.
+            let own =
+                Vec::from_iter(parts.iter().map(|part| part.page.columns[index].slice(part.rows.start, part.len())));
+            take(&concat(&Vec::from_iter(own.iter().map(AsRef::as_ref)))?, order, None)
+        }
+    };
+    parts[0].page.columns.iter().enumerate().map(column).collect::<Result<_, _>>().map_err(io::Error::other)
+}
+
+fn primitive_values(column: &dyn Array) -> &Buffer {
+    downcast_primitive_array!(column => column.values().inner(), other => unreachable!("{other} has no width"))
+}
+
+/// Moves each row of a column of `parts`, whose values are as wide as `T`, to its entry in `positions`.
+fn scattered<T: ArrowNativeType>(
+    parts: &[SortPart],
+    column: usize,
+    mut positions: &[u32],
+) -> Result<ArrayRef, ArrowError> {
+    let count = positions.len();
+    let (mut values, mut valid) = (vec![T::default(); count], vec![u8::MAX; count.div_ceil(8)]);
+    for SortPart { page, rows } in parts {
+        let (own, array) = (&positions[..rows.len()], page.columns[column].as_ref());
+        for (position, value) in own.iter().zip(&primitive_values(array).typed_data::<T>()[rows.clone()]) {
+            values[*position as usize] = *value;
+        }
+        if let Some(nulls) = array.nulls() {
+            let is_null = !&nulls.inner().slice(rows.start, rows.len());
+            is_null.set_indices().for_each(|row| unset_bit(&mut valid, own[row] as usize));
+        }
+        positions = &positions[rows.len()..];
+    }
+    let nulls = NullBuffer::new(BooleanBuffer::new(Buffer::from_vec(valid), 0, count));
+    let data = parts[0].page.columns[column].to_data().into_builder().offset(0).len(count);
+    data.buffers(vec![Buffer::from_vec(values)]).nulls(Some(nulls)).build().map(make_array)
+}
