@@ -10,6 +10,7 @@
     python3 benches/tpch variations  fourteen jobs on 4 million orders, with other writers, codecs and keys
     python3 benches/tpch texts       six jobs on those orders whose keys, aggregates or output are text
     python3 benches/tpch keys        six jobs on the trips and the orders with many groups in random order
+    python3 benches/tpch windows     nine jobs on the orders with window functions
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
 time includes its start; the peers run in this process. Each time is the best of several turns.
@@ -34,6 +35,7 @@ import pyarrow.parquet as pq
 import texts
 import trips
 import variations
+import windows
 from floor import floor_seconds
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -43,7 +45,7 @@ TOLERANCE = 1e-9
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    suites = ["tpch", "filters", "h2o", "floats", "trips", "files", "variations", "texts", "keys"]
+    suites = ["tpch", "filters", "h2o", "floats", "trips", "files", "variations", "texts", "keys", "windows"]
     parser.add_argument("suite", choices=suites)
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
@@ -97,6 +99,8 @@ def suite() -> list[jobs.Job]:
         every = (texts.texts if args.suite == "texts" else variations.variations)(order_tables(), polars)
     elif args.suite == "keys":
         every = keys.keys(trip_tables() / "months", order_tables() / "duckdb.parquet", polars)
+    elif args.suite == "windows":
+        every = windows.windows(order_tables() / "duckdb.parquet", polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():
