@@ -358,7 +358,14 @@ fn start(cli: Cli) -> ExitCode {
 fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
     let (sources, loaded) = cli.load_config()?;
     match cli.command {
-        Command::Map(_) => heap::keep_freed_buffers(loaded.config.worker.memory_bytes_max),
+        Command::Map(_) => {
+            let memory_bytes_max = loaded.config.worker.memory_bytes_max;
+            heap::keep_freed_buffers(memory_bytes_max);
+            // Huge pages also hold memory that is unused or freed, which a configured limit does not allow for.
+            if memory_bytes_max == 0 {
+                quipu_alloc::use_huge_pages();
+            }
+        }
         Command::Worker(_) => heap::keep_freed_buffers(0),
         _ => {}
     }
