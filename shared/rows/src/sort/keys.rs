@@ -4,21 +4,20 @@
 //! radix, and rows that tie are sorted again by the next bits of their keys. The keys of a window
 //! function's partition are first split into ranges that fit in the processor's cache, and that threads can share.
 
+use super::radix::{DIGIT_BITS, differing_bits, scatter, sort_words};
 use crate::tasks::map_in_order;
-use arrow_array::LargeBinaryArray;
+use arrow_array::cast::AsArray;
+use arrow_array::{LargeBinaryArray, UInt32Array};
 use arrow_buffer::OffsetBuffer;
 use arrow_row::Rows;
+use arrow_schema::ArrowError;
+use arrow_select::take::take;
 use quipu_calc::prefetch::prefetch_line;
 use std::cmp::Ordering;
 use std::io;
 use std::iter::{from_fn, once};
 use std::ops::Range;
 
-/// Fewer words than this are sorted by comparison.
-const RADIX_WORDS_MIN: usize = 1024;
-/// The bits that one pass of the radix sort orders.
-const DIGIT_BITS: u32 = 10;
-const DIGIT_MASK: u64 = (1 << DIGIT_BITS) - 1;
 /// The most words whose sort stays in the processor's cache. Tests need fewer keys to exceed a small value.
 const CACHED_WORDS_MAX: usize = if cfg!(test) { 200 } else { 1 << 16 };
 /// The number of bytes of each key that one round searches for differing bits.
@@ -98,14 +97,16 @@ impl KeyList {
         let mut ranges = sorter.split(&mut all).into_iter().peekable();
         // A task takes adjacent ranges until it has enough words.
         let (mut tasks, mut rest) = (Vec::new(), &mut all[..]);
-        while let Some(first) = ranges.peek().map(|(range, _)| range.start) {
-            let own = Vec::from_iter(from_fn(|| ranges.next_if(|(range, _)| range.start < first + CACHED_WORDS_MAX)));
-            let len = own.last().map_or(0, |(range, _)| range.end - first);
+        while let Some(first) = ranges.peek().map(|tied| tied.range.start) {
+            let own = Vec::from_iter(from_fn(|| ranges.next_if(|tied| tied.range.start < first + CACHED_WORDS_MAX)));
+            let len = own.last().map_or(0, |tied| tied.range.end - first);
             tasks.push((first, rest.split_off_mut(..len).expect("the ranges cover the words"), own));
         }
         let sort = |(first, words, ranges): (usize, &mut [u64], Vec<TiedRange>)| {
             let mut ties = Vec::from_iter(0..words.len() as u32);
-            let tied = ranges.into_iter().map(|(range, depth)| (range.start - first..range.end - first, depth));
+            let tied = ranges
+                .into_iter()
+                .map(|tied| TiedRange { range: tied.range.start - first..tied.range.end - first, ..tied });
             sorter.sort(words, tied.collect(), usize::MAX, &mut |equal| ties[equal.clone()].fill(equal.start as u32));
             for (word, tie) in words.iter_mut().zip(ties) {
                 *word = (first as u64 + u64::from(tie)) << u32::BITS | *word & sorter.index_mask;
@@ -134,15 +135,42 @@ impl SortedKey {
 
 /// Returns the indexes of the first `limit` keys in sort order.
 pub(super) fn order(keys: &LargeBinaryArray, limit: usize) -> Vec<u32> {
-    let offsets = keys.value_offsets();
-    let width = offsets.get(1).map(|end| (end - offsets[0]) as usize);
-    let width = width.filter(|width| offsets.windows(2).all(|ends| (ends[1] - ends[0]) as usize == *width));
-    let bytes = if width.is_some() { &keys.value_data()[offsets[0] as usize..] } else { keys.value_data() };
-    KeySorter::new(bytes, offsets, width, offsets.len() - 1).order(limit)
+    KeySorter::from_array(keys).order(limit)
 }
 
-/// A range of words, and the number of leading bytes in which their keys agree.
-type TiedRange = (Range<usize>, usize);
+/// Like [`order`], but also returns those keys.
+pub(super) fn ordered_keys(
+    keys: &LargeBinaryArray,
+    limit: usize,
+) -> Result<(LargeBinaryArray, UInt32Array), ArrowError> {
+    let sorter = KeySorter::from_array(keys);
+    let order = UInt32Array::from(sorter.order(limit));
+    let Some(width) = sorter.width.filter(|width| *width <= WINDOW_BYTES) else {
+        return Ok((take(keys, &order, None)?.as_binary().clone(), order));
+    };
+    // Copies of a constant length need no call. Each overwrites the excess of the one before.
+    let mut bytes = vec![0_u8; order.len() * width + WINDOW_BYTES];
+    for (row, at) in order.values().iter().zip(0_usize..) {
+        bytes[at * width..][..WINDOW_BYTES].copy_from_slice(sorter.window(*row as usize * width));
+    }
+    bytes.truncate(order.len() * width);
+    Ok((LargeBinaryArray::try_new(OffsetBuffer::from_repeated_length(width, order.len()), bytes.into(), None)?, order))
+}
+
+/// A range of words whose keys agree in their first `depth` bytes.
+#[derive(Clone)]
+struct TiedRange {
+    range: Range<usize>,
+    depth: usize,
+    /// If the words already hold the next bits of their keys, the number of bytes that those cover completely.
+    loaded_bytes: Option<usize>,
+}
+
+impl TiedRange {
+    fn new(range: Range<usize>, depth: usize) -> Self {
+        Self { range, depth, loaded_bytes: None }
+    }
+}
 
 struct KeySorter<'a> {
     bytes: &'a [u8],
@@ -162,9 +190,17 @@ impl<'a> KeySorter<'a> {
         Self { bytes, offsets, width, count, index_mask: (1 << (u32::BITS - count.leading_zeros())) - 1, tail }
     }
 
+    fn from_array(keys: &'a LargeBinaryArray) -> Self {
+        let offsets = keys.value_offsets();
+        let width = offsets.get(1).map(|end| (end - offsets[0]) as usize);
+        let width = width.filter(|width| offsets.windows(2).all(|ends| (ends[1] - ends[0]) as usize == *width));
+        let bytes = if width.is_some() { &keys.value_data()[offsets[0] as usize..] } else { keys.value_data() };
+        Self::new(bytes, offsets, width, offsets.len() - 1)
+    }
+
     fn order(&self, limit: usize) -> Vec<u32> {
         let mut all = Vec::from_iter(0..u64::from(self.count));
-        self.sort(&mut all, vec![(0..self.count as usize, 0)], limit, &mut |_| {});
+        self.sort(&mut all, vec![TiedRange::new(0..self.count as usize, 0)], limit, &mut |_| {});
         all.iter().take(limit).map(|word| (word & self.index_mask) as u32).collect()
     }
 
@@ -198,9 +234,9 @@ impl<'a> KeySorter<'a> {
         prefetch_line(address.wrapping_add(WINDOW_BYTES - 1));
     }
 
-    /// Fills `words` with the next bits in which their keys differ, after `depth` equal bytes. Returns a mask of those
-    /// bits, and the number of bytes that they cover completely.
-    fn load(&self, words: &mut [u64], depth: usize, fields: &mut Vec<BitField>) -> (u64, usize) {
+    /// Fills `words` with the next bits in which their keys differ, after `depth` equal bytes. Returns the number of
+    /// bytes that those bits cover completely.
+    fn load(&self, words: &mut [u64], depth: usize, fields: &mut Vec<BitField>) -> usize {
         let halves = |start: usize| {
             let own = self.window(start + depth).as_chunks().0;
             (u128::from_ne_bytes(own[0]), u128::from_ne_bytes(own[1]))
@@ -216,6 +252,7 @@ impl<'a> KeySorter<'a> {
         let differing = [differing.0.to_ne_bytes(), differing.1.to_ne_bytes()];
         let index_bits = self.index_mask.count_ones();
         let compared = choose_fields(&differing.as_flattened()[..shortest - depth], index_bits, fields);
+        assert!(compared > 0, "no key is a proper prefix of another");
         if !fields.is_empty() {
             for at in 0..words.len() {
                 self.prefetch(words.get(at + PREFETCH_ROWS), depth);
@@ -223,33 +260,32 @@ impl<'a> KeySorter<'a> {
                 words[at] = fields.iter().fold(words[at] & self.index_mask, |word, field| word | field.extract(own));
             }
         }
-        (fields.iter().fold(0, |bits, field| bits | field.mask), compared)
+        compared
     }
 
     /// Partitions the words by the first bits in which their keys differ, until each range fits in the processor's cache
     /// or has equal keys. Returns the ranges in order.
     fn split(&self, all: &mut Vec<u64>) -> Vec<TiedRange> {
-        let (mut ranges, mut pending, mut fields) = (Vec::new(), vec![(0..all.len(), 0)], Vec::new());
-        while let Some((range, depth)) = pending.pop() {
+        let (mut ranges, mut pending, mut fields) = (Vec::new(), vec![TiedRange::new(0..all.len(), 0)], Vec::new());
+        while let Some(tied) = pending.pop() {
+            let TiedRange { range, depth, loaded_bytes } = tied.clone();
             if range.len() <= CACHED_WORDS_MAX || self.key_len(all[range.start]) == depth {
-                ranges.extend((!range.is_empty()).then_some((range, depth)));
+                ranges.extend((!range.is_empty()).then_some(tied));
                 continue;
             }
-            let (differing, compared) = self.load(&mut all[range.clone()], depth, &mut fields);
+            let compared = loaded_bytes.unwrap_or_else(|| self.load(&mut all[range.clone()], depth, &mut fields));
+            let differing = differing_bits(&all[range.clone()]) & !self.index_mask;
             if differing == 0 {
-                assert!(compared > 0, "no key is a proper prefix of another");
-                pending.push((range, depth + compared));
+                pending.push(TiedRange::new(range, depth + compared));
                 continue;
             }
             let mut parted = vec![0; range.len()];
-            let ends = scatter(
-                &all[range.clone()],
-                &mut parted,
-                differing.ilog2().saturating_sub(DIGIT_BITS - 1).max(self.index_mask.count_ones()),
-            );
+            let shift = differing.ilog2().saturating_sub(DIGIT_BITS - 1).max(self.index_mask.count_ones());
+            let ends = scatter(&all[range.clone()], &mut parted, shift);
             let starts = once(0).chain(ends[..ends.len() - 1].iter().copied());
             let parts = starts.zip(ends).map(|(start, end)| range.start + start as usize..range.start + end as usize);
-            pending.extend(Vec::from_iter(parts).into_iter().rev().map(|part| (part, depth)));
+            let loaded = |range| TiedRange { range, depth, loaded_bytes: Some(compared) };
+            pending.extend(Vec::from_iter(parts).into_iter().rev().map(loaded));
             if range.len() == all.len() { *all = parted } else { all[range].copy_from_slice(&parted) }
         }
         ranges
@@ -259,7 +295,7 @@ impl<'a> KeySorter<'a> {
     /// keys.
     fn sort(&self, all: &mut [u64], mut tied: Vec<TiedRange>, limit: usize, on_tie: &mut dyn FnMut(Range<usize>)) {
         let (mut scratch, mut fields) = (Vec::new(), Vec::new());
-        while let Some((range, depth)) = tied.pop() {
+        while let Some(TiedRange { range, depth, loaded_bytes }) = tied.pop() {
             let words = &mut all[range.clone()];
             match words {
                 [] | [_] => continue,
@@ -279,18 +315,14 @@ impl<'a> KeySorter<'a> {
                 }
                 _ => {}
             }
-            let (differing, compared) = self.load(words, depth, &mut fields);
-            assert!(compared > 0 || differing != 0, "no key is a proper prefix of another");
-            if differing != 0 {
-                scratch.resize(scratch.len().max(words.len()), 0);
-                sort_words(words, &mut scratch[..range.len()], differing);
-            }
+            let compared = loaded_bytes.unwrap_or_else(|| self.load(words, depth, &mut fields));
+            sort_words(words, &mut scratch, self.index_mask);
             let mut first = range.start;
             for equal in words.chunk_by(|a, b| a ^ b <= self.index_mask) {
                 if equal.len() > 1 && first < limit {
                     let positions = first..first + equal.len();
                     if self.key_len(equal[0]) > depth + compared {
-                        tied.push((positions, depth + compared));
+                        tied.push(TiedRange::new(positions, depth + compared));
                     } else {
                         on_tie(positions);
                     }
@@ -339,39 +371,6 @@ fn choose_fields(differing: &[u8], index_bits: u32, fields: &mut Vec<BitField>) 
     differing.len()
 }
 
-/// Copies words in the stable order of their digit at `shift`. Returns the end of each digit's words.
-fn scatter(from: &[u64], to: &mut [u64], shift: u32) -> [u32; 1 << DIGIT_BITS] {
-    let digit = |word: u64| (word >> shift & DIGIT_MASK) as usize;
-    let (mut starts, mut total) = ([0_u32; 1 << DIGIT_BITS], 0);
-    from.iter().for_each(|word| starts[digit(*word)] += 1);
-    for start in &mut starts {
-        total += std::mem::replace(start, total);
-    }
-    for word in from {
-        let start = &mut starts[digit(*word)];
-        to[*start as usize] = *word;
-        *start += 1;
-    }
-    starts
-}
-
-/// Sorts words that are already in order apart from their `differing` bits. `scratch` is as long as `words`.
-fn sort_words(words: &mut [u64], scratch: &mut [u64], mut differing: u64) {
-    if words.len() < RADIX_WORDS_MIN || words.is_sorted() {
-        return words.sort_unstable();
-    }
-    let (mut from, mut to, mut is_swapped) = (words, scratch, false);
-    while differing != 0 {
-        let shift = differing.trailing_zeros();
-        differing &= !(DIGIT_MASK << shift);
-        scatter(from, to, shift);
-        (from, to, is_swapped) = (to, from, !is_swapped);
-    }
-    if is_swapped {
-        to.copy_from_slice(from);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -406,6 +405,12 @@ mod tests {
                 for limit in [usize::MAX, 100, 1, 0] {
                     expected.truncate(limit);
                     assert_eq!(keys.order(limit), expected, "shape {shape}, {count} keys");
+                    let array = LargeBinaryArray::from_iter_values((0..count).map(|row| keys.get(row)));
+                    let (sorted, _) = ordered_keys(&array, limit).unwrap();
+                    assert!(
+                        sorted.iter().eq(expected.iter().map(|row| Some(keys.get(*row)))),
+                        "shape {shape}, {count}"
+                    );
                 }
             }
         }

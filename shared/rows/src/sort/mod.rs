@@ -11,12 +11,13 @@ mod keys;
 mod merge;
 mod packing;
 mod parts;
+mod radix;
 mod rows;
 mod space;
 mod spill;
 
 pub(crate) use external::ExternalSort;
 pub(crate) use keys::{KeyList, SortedKey, binary_array};
-pub(crate) use parts::{SortPart, sorted_columns};
+pub(crate) use parts::{SortPart, interleaved, sorted_columns};
 pub(crate) use rows::{SortRows, bytes_of, concatenated, estimated_bytes, is_flat, shortest_start};
 pub use space::{ClientSpace, SortSpace, TemporarySpace};

@@ -1,9 +1,9 @@
-//! Sorts parts of pages together.
+//! Sorts parts of pages together, and moves the values of columns into their order.
 //!
 //! A range of a large sort has a short part of each of hundreds of runs, so a part borrows its page instead of slicing
 //! every column.
 
-use super::keys::order;
+use super::keys::{order, ordered_keys};
 use super::rows::SortRows;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, UInt32Array, downcast_primitive_array, make_array};
@@ -11,7 +11,9 @@ use arrow_buffer::bit_util::unset_bit;
 use arrow_buffer::{ArrowNativeType, BooleanBuffer, Buffer, NullBuffer};
 use arrow_schema::{ArrowError, DataType};
 use arrow_select::concat::concat;
+use arrow_select::interleave::interleave;
 use arrow_select::take::take;
+use quipu_calc::prefetch::prefetch_line;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -35,21 +37,19 @@ impl SortPart {
 
 /// Returns the first `limit` rows of at least one part in sort order. Ties keep the order of the parts.
 pub(super) fn sorted_rows(parts: &[SortPart], limit: usize) -> io::Result<SortRows> {
-    let (keys, order) = key_order(parts, limit)?;
-    let keys = take(&keys, &order, None).map_err(io::Error::other)?.as_binary().clone();
+    let (keys, order) = ordered_keys(all_keys(parts)?.as_binary(), limit).map_err(io::Error::other)?;
     Ok(SortRows { keys, columns: gather(parts, &order)? })
 }
 
 /// Like [`sorted_rows`] for all rows, without their keys.
 pub(crate) fn sorted_columns(parts: &[SortPart]) -> io::Result<Vec<ArrayRef>> {
-    gather(parts, &key_order(parts, usize::MAX)?.1)
+    let order = order(all_keys(parts)?.as_binary(), usize::MAX);
+    gather(parts, &order.into())
 }
 
-fn key_order(parts: &[SortPart], limit: usize) -> io::Result<(ArrayRef, UInt32Array)> {
+fn all_keys(parts: &[SortPart]) -> io::Result<ArrayRef> {
     let keys = Vec::from_iter(parts.iter().map(|part| part.page.keys.slice(part.rows.start, part.len())));
-    let keys = concat(&Vec::from_iter(keys.iter().map(|keys| keys as &dyn Array))).map_err(io::Error::other)?;
-    let order = order(keys.as_binary(), limit);
-    Ok((keys, order.into()))
+    concat(&Vec::from_iter(keys.iter().map(|keys| keys as &dyn Array))).map_err(io::Error::other)
 }
 
 fn gather(parts: &[SortPart], order: &UInt32Array) -> io::Result<Vec<ArrayRef>> {
@@ -58,10 +58,7 @@ fn gather(parts: &[SortPart], order: &UInt32Array) -> io::Result<Vec<ArrayRef>> 
     order.values().iter().zip(0..).for_each(|(row, position)| positions[*row as usize] = position);
     let column = |(index, first): (usize, &ArrayRef)| match first.data_type().primitive_width() {
         Some(4) if order.len() == count => scattered::<u32>(parts, index, &positions),
-        // An interval of days and milliseconds has the size of a `u64`, but not its alignment.
-        Some(8) if order.len() == count && !matches!(first.data_type(), DataType::Interval(_)) => {
-            scattered::<u64>(parts, index, &positions)
-        }
+        _ if order.len() == count && is_word(first.data_type()) => scattered::<u64>(parts, index, &positions),
         _ => {
             // Concatenating a column reads it sequentially, and leaves it in the cache for the random reads.
             let own =
@@ -70,6 +67,38 @@ fn gather(parts: &[SortPart], order: &UInt32Array) -> io::Result<Vec<ArrayRef>> 
         }
     };
     parts[0].page.columns.iter().enumerate().map(column).collect::<Result<_, _>>().map_err(io::Error::other)
+}
+
+/// Like Arrow's [`interleave`], but prefetches values of eight bytes, because the `rows` of large `parts` miss the cache.
+pub(crate) fn interleaved(parts: &[&dyn Array], rows: &[(usize, usize)]) -> Result<ArrayRef, ArrowError> {
+    const PREFETCH_ROWS: usize = 32;
+    if !is_word(parts[0].data_type()) || parts.iter().any(|part| part.null_count() > 0) {
+        return interleave(parts, rows);
+    }
+    let words = Vec::from_iter(parts.iter().map(|part| primitive_values(*part).typed_data::<u64>()));
+    let value = |((part, row), at): (&(usize, usize), usize)| {
+        if let Some((part, row)) = rows.get(at + PREFETCH_ROWS) {
+            prefetch_line(words[*part].as_ptr().wrapping_add(*row).addr());
+        }
+        words[*part][*row]
+    };
+    like(parts[0], Vec::from_iter(rows.iter().zip(0_usize..).map(value)), None)
+}
+
+/// Returns whether values of this type can be moved as `u64`. An interval of days and milliseconds has that size, but not
+/// that alignment.
+fn is_word(ty: &DataType) -> bool {
+    ty.primitive_width() == Some(size_of::<u64>()) && !matches!(ty, DataType::Interval(_))
+}
+
+/// Returns an array of the primitive type of `model`, whose values are as wide as `T`.
+fn like<T: ArrowNativeType>(
+    model: &dyn Array,
+    values: Vec<T>,
+    nulls: Option<NullBuffer>,
+) -> Result<ArrayRef, ArrowError> {
+    let data = model.to_data().into_builder().offset(0).len(values.len());
+    data.buffers(vec![Buffer::from_vec(values)]).nulls(nulls).build().map(make_array)
 }
 
 fn primitive_values(column: &dyn Array) -> &Buffer {
@@ -96,6 +125,5 @@ fn scattered<T: ArrowNativeType>(
         positions = &positions[rows.len()..];
     }
     let nulls = NullBuffer::new(BooleanBuffer::new(Buffer::from_vec(valid), 0, count));
-    let data = parts[0].page.columns[column].to_data().into_builder().offset(0).len(count);
-    data.buffers(vec![Buffer::from_vec(values)]).nulls(Some(nulls)).build().map(make_array)
+    like(&parts[0].page.columns[column], values, Some(nulls))
 }

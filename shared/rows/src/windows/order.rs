@@ -1,12 +1,11 @@
 //! Holds and sorts a partition's rows in memory, so that a scan can read them in an order other than the input order.
 
-use crate::sort::{KeyList, SortedKey, estimated_bytes};
+use crate::sort::{KeyList, SortedKey, estimated_bytes, interleaved};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::ArrowError;
-use arrow_select::interleave::interleave;
 use std::io;
 use std::sync::Arc;
 
@@ -147,7 +146,7 @@ impl SortedPartition {
             let rows = Vec::from_iter(keys.iter().map(|key| self.locate(key.index())));
             for column in 1..types.fields().len() {
                 let parts = Vec::from_iter(self.batches.iter().map(|batch| batch.column(column).as_ref()));
-                columns.push(interleave(&parts, &rows)?);
+                columns.push(interleaved(&parts, &rows)?);
             }
         }
         let groups = self.groups.as_ref().map_or_else(|| vec![0; len].into(), |all| all.slice(first, len));
@@ -163,7 +162,7 @@ impl SortedPartition {
         let numbers = self.batches[index].column(0).as_primitive::<Int64Type>().values().to_vec();
         let mut columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(numbers))];
         for call in 0..values.first().map_or(0, Vec::len) {
-            columns.push(interleave(&Vec::from_iter(values.iter().map(|batch| batch[call].as_ref())), &rows)?);
+            columns.push(interleaved(&Vec::from_iter(values.iter().map(|batch| batch[call].as_ref())), &rows)?);
         }
         Ok(columns)
     }
