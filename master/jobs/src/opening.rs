@@ -20,6 +20,7 @@ use quipu_master_stages::partials::Recorded;
 use quipu_master_store::blobs::{Blob, OutputBlob};
 use quipu_master_store::command::Command;
 use quipu_master_store::ledger::ByteLedger;
+use quipu_master_store::progress::Progress;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::RecheckRecord;
 use quipu_master_store::sequencer::unix_ms;
@@ -185,19 +186,26 @@ impl JobOpener {
         parse_spec(job, &self.store.spec(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?)
     }
 
+    /// Reads a job's progress, and merges the partials that it counts. Blocks on the disk.
+    ///
+    /// The progress and the partials are separate reads of the store, and a commit may come between them, such as a
+    /// checkpoint from before the job was postponed. The result or error then mixes two states, so both are read again.
     pub fn recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
+        let mut progress = self.store.progress(job).map_err(store_error)?;
         loop {
-            let recorded = self.read_recorded(job, admitted)?;
-            // Read again if the progress has changed: a checkpoint from before the job was postponed may have finished
-            // meanwhile.
-            if recorded.progress.runs.is_none() || recorded.progress == self.store.progress(job).map_err(store_error)? {
-                return Ok(recorded);
+            let recorded = self.read_partials(job, admitted, &progress);
+            if progress.shards == 0 {
+                return recorded;
             }
+            let latest = self.store.progress(job).map_err(store_error)?;
+            if latest == progress {
+                return recorded;
+            }
+            progress = latest;
         }
     }
 
-    fn read_recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
-        let progress = self.store.progress(job).map_err(store_error)?;
+    fn read_partials(&self, job: JobId, admitted: &AdmittedJob, progress: &Progress) -> Result<Recorded, ServiceError> {
         let bad = |cause: ReduceError| {
             let code = if let ReduceError::Storage { code, .. } = cause { code } else { Code::BadPartial };
             ServiceError::new(code, format!("read the partials of job {job}: {cause}"))

@@ -5,11 +5,13 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use quipu_api::service::{DataService, JobState, QueueService, StatusService};
+use quipu_calc::reduce::ReducerSet;
 use quipu_master_store::StoreError;
 use quipu_master_store::kv::{Each, Kv, Writes};
 use quipu_master_store::record::Table;
 use quipu_net::wire::Payload;
 use quipu_spec::ids::JobId;
+use quipu_spec::job::{JobSpec, Reduction};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::ThreadId;
@@ -43,6 +45,10 @@ impl Kv for Watched {
 
     fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
         self.read(table);
+        let hook = self.reads.before_shard_scan.lock().take_if(|_| table == Table::Shards);
+        if let Some(hook) = hook {
+            hook();
+        }
         self.kv.scan(table, from, to, each)
     }
 
@@ -57,6 +63,8 @@ struct Reads {
     blocking: Mutex<Vec<Table>>,
     elsewhere: AtomicUsize,
     jobs_unreadable: AtomicBool,
+    /// Runs once, before the next scan of the shards table.
+    before_shard_scan: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
 /// Starts a master that serves one job at a time. The dispatcher runs on the only thread of the test's runtime.
@@ -66,6 +74,7 @@ async fn watched() -> (Bench, Arc<Reads>) {
         blocking: Mutex::default(),
         elsewhere: AtomicUsize::new(0),
         jobs_unreadable: AtomicBool::new(false),
+        before_shard_scan: Mutex::default(),
     });
     let watched = Arc::clone(&reads);
     (Bench::start(1, |kv| Arc::new(Watched { kv, reads: watched })).await, reads)
@@ -82,6 +91,35 @@ async fn submit_succeeds_even_if_the_job_cannot_be_read_back() {
     let view = bench.accepted(sweep(10)).await;
     assert_eq!((view.id, view.state), (JobId(2), JobState::Queued));
     assert!(bench.master.job(view.id).await.is_err());
+    bench.tree.stop().await;
+}
+
+#[tokio::test]
+async fn progress_counts_a_shard_that_is_recorded_while_the_partials_are_read() {
+    let (bench, reads) = watched().await;
+    let job = bench.submit(JobSpec { reductions: vec![Reduction::Count], ..sweep(100_000_000) }).await;
+    let partial = ReducerSet::new(&[Reduction::Count], &["x".into()], false).expect("a set").to_bytes();
+    let mut worker = bench.join(1, 1).await;
+    let (first, _, rows, _) = worker.leased().await;
+    worker.complete(first, rows, Vec::new(), Payload::Inline(partial.clone().into()));
+    worker.acknowledged(first).await;
+    let (second, _, rows, _) = worker.leased().await;
+
+    let (report, scanning) = tokio::sync::oneshot::channel();
+    let (resume, resumed) = std::sync::mpsc::channel();
+    *reads.before_shard_scan.lock() = Some(Box::new(move || {
+        report.send(()).expect("the test waits");
+        resumed.recv().expect("the test resumes the scan");
+    }));
+    let (opener, entry) = (bench.opener.clone(), bench.jobs().get(job).expect("served"));
+    let reading = tokio::task::spawn_blocking(move || opener.recorded(job, &entry.admitted));
+    scanning.await.expect("the partials are read");
+    worker.complete(second, rows, Vec::new(), Payload::Inline(partial.into()));
+    worker.acknowledged(second).await;
+    resume.send(()).expect("the scan waits");
+
+    // The scan sees both partials. With a progress of one shard, the other would run again and be counted twice.
+    assert_eq!(reading.await.expect("no panic").expect("reads").progress.shards, 2);
     bench.tree.stop().await;
 }
 
