@@ -109,8 +109,12 @@ pub struct TableIndex {
     blocks: RwLock<Blocks>,
     /// The open file of a columnar table. Its footer has the number of rows.
     file: OnceLock<ColumnarFile>,
+    /// The sorted columns of a columnar table that workers pull. Empty if they open the file themselves.
+    sent_columns: Vec<usize>,
     /// Memory used by the footer, once [`Self::measure`] has run.
     footer_bytes: AtomicU64,
+    /// Memory used by the locations of the sent columns' pages.
+    page_map_bytes: AtomicU64,
     stopped: AtomicBool,
     /// The upload to read instead of the file, if the job started before the upload ended.
     arriving: Option<ArrivingTable>,
@@ -138,10 +142,18 @@ impl TableIndex {
             schema,
             blocks,
             file,
+            sent_columns: Vec::new(),
             footer_bytes: AtomicU64::new(0),
+            page_map_bytes: AtomicU64::new(0),
             stopped: AtomicBool::new(false),
             arriving: None,
         }
+    }
+
+    /// Declares the sorted columns that workers pull, so that each shard receives only the pages of its rows.
+    #[must_use]
+    pub fn sending(self, sent_columns: Vec<usize>) -> Self {
+        Self { sent_columns, ..self }
     }
 
     /// Creates an empty index for a text upload that is still arriving.
@@ -170,7 +182,8 @@ impl TableIndex {
     /// Returns the approximate memory use of the index.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let blocks = self.blocks.read();
-        size_of_val(&*blocks.starts) as u64 + self.footer_bytes.load(Ordering::Relaxed)
+        let columnar = self.footer_bytes.load(Ordering::Relaxed) + self.page_map_bytes.load(Ordering::Relaxed);
+        size_of_val(&*blocks.starts) as u64 + columnar
     }
 
     /// Returns the number of rows whose offsets are known.
@@ -324,7 +337,12 @@ impl TableIndex {
         let file = ColumnarFile::open(self.schema.format, Source::file(table.file().try_clone()?)?)?;
         file.check(&self.schema)?;
         table.check()?;
-        report(IndexProgress { rows: self.file.get_or_init(|| file).rows(), last: true });
+        // The pages are mapped before any shard can see the file, because a shard's input must not change.
+        let file = self.file.get_or_init(|| {
+            self.page_map_bytes.store(file.map_pages(Some(&self.sent_columns)), Ordering::Relaxed);
+            file
+        });
+        report(IndexProgress { rows: file.rows(), last: true });
         Ok(())
     }
 

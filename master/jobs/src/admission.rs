@@ -24,7 +24,7 @@ use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{
     FunctionSet, JobKind, JobSpec, QueueOptions, SymbolPolicy, TableInput, WARNING_BYTES_MAX, WARNINGS_MAX,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The maximum length in bytes of a job's name, which is shown in tables and logs.
@@ -89,6 +89,13 @@ pub struct AdmittedJob {
 }
 
 impl AdmittedJob {
+    /// Returns the sorted columns of a columnar table that the job's shards or its window functions read.
+    pub fn all_read_columns(&self) -> Vec<usize> {
+        let stages = self.windows.iter().map(|(_, columns)| columns).chain([&self.read_columns]);
+        let columns: BTreeSet<_> = stages.flat_map(|columns| &columns.all).copied().collect();
+        columns.into_iter().collect()
+    }
+
     /// Returns whether workers merge the job's groups, or its sorted or limited rows, in a stage after its shards.
     pub fn workers_merge(&self) -> bool {
         self.spec.sink.is_some() && (self.spec.reduces() || self.spec.selects_rows())

@@ -82,7 +82,7 @@ impl JobOpener {
                     Some(upload) => RowIndex::File(Box::new(TableIndex::from_arriving(upload, schema.clone()))),
                     None => self
                         .check_upload(&admitted.spec)
-                        .and_then(|()| self.row_index(namespace, input, schema.clone()))?,
+                        .and_then(|()| self.row_index(&admitted, input, schema.clone()))?,
                 }))
             }
             _ => None,
@@ -333,24 +333,27 @@ impl JobOpener {
 
     fn row_index(
         &self,
-        namespace: &Namespace,
+        admitted: &AdmittedJob,
         input: &TableInput,
         schema: TableSchema,
     ) -> Result<RowIndex, ServiceError> {
-        let location = match input {
+        let namespace = &admitted.spec.queue.namespace;
+        let index = match input {
             TableInput::Shared { path, version } => {
-                TableLocation { version: *version, ..self.shared_location(namespace, path)? }
+                TableIndex::new(TableLocation { version: *version, ..self.shared_location(namespace, path)? }, schema)
             }
-            TableInput::Uploaded { digest } => self.upload_location(digest)?,
+            TableInput::Uploaded { digest } => {
+                TableIndex::new(self.upload_location(digest)?, schema).sending(admitted.all_read_columns())
+            }
             TableInput::Dataset(dataset) => {
                 let upload = dataset.upload.as_deref().map(|digest| self.upload_location(digest)).transpose()?;
                 let admission = self.admission.get();
                 let parts = AdmittedParts::new(admission.dirs_of(namespace), Arc::clone(&admission.stores), upload)?;
                 let index = DatasetIndex::new(dataset.parts.clone(), schema, Arc::new(parts));
-                return Ok(RowIndex::Dataset(Box::new(index)));
+                return Ok(RowIndex::Dataset(Box::new(index.sending(admitted.all_read_columns()))));
             }
         };
-        Ok(RowIndex::File(Box::new(TableIndex::new(location, schema))))
+        Ok(RowIndex::File(Box::new(index)))
     }
 }
 

@@ -28,8 +28,8 @@ const INITIAL_ROWS_MAX: u64 = 1 << 20;
 /// The row count of the first shards of a columnar table, and the lower bound on its maximum shard size. It is about
 /// one page of rows.
 const COLUMNAR_ROWS: u64 = 8 * BLOCK_ROWS;
-/// The rows in a shard of an uploaded columnar table. Row groups are pulled whole, and many writers use this size, so
-/// no row group is pulled twice.
+/// The rows in a shard of an uploaded columnar table. Many writers use this size for a row group, or about this size
+/// for a page of numbers, so few pages are pulled twice.
 const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
 /// The factor by which shards of a table run longer than other shards. Each shard sorts and sends its groups again, and
 /// decompresses the dictionaries of its first row group; that overhead would dominate short shards.
@@ -202,7 +202,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     let shard_rows_max = match &spec.kind {
         _ if !reduces && program.spec().format == RowFormat::Parquet => granule,
         JobKind::Eval { .. } => EVAL_SHARD_ROWS_MAX,
-        // Workers download whole row groups of an uploaded table from the master.
+        // A worker pulls the whole input of a shard before it runs it.
         JobKind::Map { .. } if pulled => granule,
         // Small shards of Parquet would decode the pages between them twice.
         JobKind::Map { .. } if is_streamed => u64::MAX,

@@ -174,8 +174,14 @@ impl ColumnarFile {
         }
     }
 
-    /// Returns the byte ranges that are needed to read `rows`: the file's metadata, and the record batches or row
-    /// groups that contain `rows`. For Parquet, only the chunks of `columns` are included; the list must be sorted, and
+    /// Reads the page headers of the sorted `columns` of a Parquet file, or of all columns, so that [`Self::packing`] can
+    /// omit the pages of other rows. Returns the bytes of memory that this adds. Only the first call has an effect.
+    pub fn map_pages(&self, columns: Option<&[usize]>) -> u64 {
+        self.parquet().map_or(0, |file| file.map_pages(columns))
+    }
+
+    /// Returns the byte ranges that are needed to read `rows`: the file's metadata, and the record batches, row groups
+    /// or pages that contain `rows`. For Parquet, only the chunks of `columns` are included; the list must be sorted, and
     /// `None` means all columns.
     pub fn packing(&self, rows: &Range<u64>, columns: Option<&[usize]>) -> Packing {
         let parts = match &self.inner {

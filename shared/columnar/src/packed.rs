@@ -46,7 +46,8 @@ impl ShardColumns {
         let mut decoded = [&copy.decoded(target)[..], &self.wanted].concat();
         decoded.sort_unstable();
         let mut parts = parquet.parts_of(rows, Some(&decoded));
-        parts.extend(parquet.parts_of(&(file.next_group_start(rows.start)..rows.end), Some(&self.all)));
+        let own_groups = file.next_group_start(rows.start)..file.next_group_start(rows.end);
+        parts.extend(parquet.parts_of(&own_groups, Some(&self.all)));
         Packing::new(file.bytes(), parts)
     }
 }

@@ -7,11 +7,12 @@ use super::logical::annotated;
 use arrow_schema::{Schema, SchemaRef};
 use parquet::file::metadata::ParquetMetaData;
 use parquet::schema::types::SchemaDescriptor;
-use quipu_pages::{ChunkFacts, SharedSource, Source};
+use quipu_pages::{ChunkFacts, PageMap, SharedSource, Source};
 use quipu_spec::job::TableFormat;
 use quipu_table_base::TableError;
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 const FORMAT: TableFormat = TableFormat::Parquet;
 /// The magic bytes at the start and the end of a Parquet file.
@@ -22,11 +23,15 @@ const MAGIC_ENCRYPTED: &[u8] = b"PARE";
 const TAIL_BYTES: usize = 8;
 /// Size of the first read from the end of a local file, which holds the whole footer of most small files.
 const END_BYTES: u64 = 4096;
+/// A smaller column chunk is sent whole to every shard that has some of its rows.
+const MAPPED_BYTES_MIN: u64 = 64 * 1024;
 
 #[derive(Debug)]
 pub(super) struct ParquetFile {
     source: Arc<Source>,
     pub(super) footer: Arc<Footer>,
+    /// The result of [`Self::map_pages`], by row group and leaf column.
+    page_maps: OnceLock<BTreeMap<(usize, usize), PageMap>>,
 }
 
 impl ParquetFile {
@@ -55,7 +60,7 @@ impl ParquetFile {
             None => read(footer_at, footer_bytes as usize)?,
         };
         let footer = Footer::decode(&footer, footer_at)?;
-        Ok(Self { source: Arc::new(source), footer })
+        Ok(Self { source: Arc::new(source), footer, page_maps: OnceLock::new() })
     }
 
     /// Returns whether `types` equals the schema that an earlier release derived from this file and stored in its jobs.
@@ -107,22 +112,46 @@ impl ParquetFile {
         (0..leaves.num_columns()).find(|leaf| leaves.get_column_root_idx(*leaf) == column)
     }
 
-    /// Returns the byte ranges needed to read `rows`: the chunks of their row groups, the page indexes, and the footer.
+    /// Returns the leaves of the sorted top-level `columns`, or all leaves.
+    fn leaves_of(&self, columns: Option<&[usize]>) -> Vec<usize> {
+        let leaves = self.leaves();
+        let is_read = |leaf: &usize| {
+            columns.is_none_or(|columns| columns.binary_search(&leaves.get_column_root_idx(*leaf)).is_ok())
+        };
+        (0..leaves.num_columns()).filter(is_read).collect()
+    }
+
+    /// See [`super::ColumnarFile::map_pages`].
+    pub(super) fn map_pages(&self, columns: Option<&[usize]>) -> u64 {
+        let (source, leaves) = (self.shared_source(), self.leaves_of(columns));
+        let groups = 0..self.footer.row_groups.groups.len();
+        let chunks = groups.flat_map(|group| leaves.iter().map(move |leaf| (group, *leaf)));
+        let map = |(group, leaf)| {
+            let chunk = Some(self.chunk(group, leaf)).filter(|chunk| chunk.len >= MAPPED_BYTES_MIN)?;
+            Some(((group, leaf), PageMap::scan(&source, chunk, &self.leaves().columns()[leaf])?))
+        };
+        self.page_maps.get_or_init(|| chunks.filter_map(map).collect()).values().map(PageMap::memory_bytes).sum()
+    }
+
+    /// Returns the byte ranges needed to read `rows`: their pages, or else the chunks of their row groups; the page
+    /// indexes; and the footer.
     pub(super) fn parts_of(&self, rows: &Range<u64>, columns: Option<&[usize]>) -> Vec<Range<u64>> {
         let index = |start: Option<i64>, len: Option<i32>| {
             let (start, len) = (u64::try_from(start?).ok()?, u64::try_from(len?).ok()?);
             Some(start..start + len).filter(|index| index.end <= self.bytes())
         };
-        let leaves = self.leaves();
-        let is_read =
-            |leaf| columns.is_none_or(|columns| columns.binary_search(&leaves.get_column_root_idx(leaf)).is_ok());
-        let mut parts = Vec::new();
+        let (leaves, mut parts) = (self.leaves_of(columns), Vec::new());
         // A damaged footer is sent alone, and its reader fails.
         let groups = self.metadata().map(ParquetMetaData::row_groups).unwrap_or_default();
-        for group in groups.get(self.groups_of(rows)).unwrap_or_default() {
-            for (_, chunk) in (0..leaves.num_columns()).zip(group.columns()).filter(|(leaf, _)| is_read(*leaf)) {
+        for (number, group) in self.groups_of(rows).filter_map(|number| Some((number, groups.get(number)?))) {
+            let first = self.rows_of_group(number).start;
+            let own = rows.start.saturating_sub(first)..rows.end.saturating_sub(first);
+            for (leaf, chunk) in leaves.iter().filter_map(|leaf| Some((*leaf, group.columns().get(*leaf)?))) {
                 let (start, len) = chunk.byte_range();
-                parts.push(start..start.saturating_add(len));
+                match self.page_maps.get().and_then(|maps| maps.get(&(number, leaf))) {
+                    Some(pages) => parts.extend(pages.parts_of(&own)),
+                    None => parts.push(start..start.saturating_add(len)),
+                }
                 parts.extend(index(chunk.column_index_offset(), chunk.column_index_length()));
                 parts.extend(index(chunk.offset_index_offset(), chunk.offset_index_length()));
             }

@@ -156,14 +156,15 @@ pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result
     if values == chunk.num_values() { Ok(dictionary_bytes) } else { Err(ChunkDamage::Header) }
 }
 
-fn read_header(source: &SharedSource, at: u64, end: u64) -> Result<PageHeader> {
+/// Reads the header of the page at `at`, in a chunk that ends at `end`. The page's body may be absent from `source`.
+pub(super) fn read_header(source: &SharedSource, at: u64, end: u64) -> Result<PageHeader> {
     let mut len = HEADER_BYTES_GUESS;
     loop {
-        let there = usize::try_from(end - at).unwrap_or(usize::MAX).min(len);
-        let bytes = source.0.read(at, there).map_err(|error| general(error.to_string()))?;
+        let wanted = usize::try_from(end - at).unwrap_or(usize::MAX).min(len);
+        let bytes = source.0.read_up_to(at, wanted).map_err(|error| general(error.to_string()))?;
         match PageHeader::read(&bytes) {
             Ok(header) => return Ok(header),
-            Err(ThriftError::Short) if there == len && len < PAGE_HEADER_BYTES_MAX => len *= 4,
+            Err(ThriftError::Short) if bytes.len() == len && len < PAGE_HEADER_BYTES_MAX => len *= 4,
             Err(ThriftError::Short) => return Err(general("the header of a page is cut off or too long")),
             Err(ThriftError::Bad(reason)) => return Err(general(reason)),
         }

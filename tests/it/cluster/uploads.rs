@@ -181,3 +181,39 @@ fn row_groups_of_long_rows_end_by_size_as_in_an_embedded_run() {
     let statement = cluster.output(&["job", "verify", "1"]);
     assert!(statement.contains("3 of 3"), "{statement}");
 }
+
+#[test]
+fn worker_pulls_only_the_pages_and_columns_of_its_shard() {
+    use crate::metrics::{scrape, sum};
+    use arrow_array::{ArrayRef, Int64Array, RecordBatch};
+    const ROWS: i64 = 500_000;
+    // With one worker, no shard gets a second, speculative attempt.
+    let cluster = Cluster::start(1);
+    let path = |name: &str| cluster.dir.path().join(name).display().to_string();
+    std::fs::create_dir_all(path("parts/k=1")).expect("a directory");
+    for (file, names) in [("parts/k=1/a.parquet", ["x", "y", "z"]), ("parts/k=1/b.parquet", ["z", "x", "y"])] {
+        let column = |name: &str| {
+            let noise = |row: i64| (row + i64::from(name.as_bytes()[0])).wrapping_mul(0x5851_f42d_4c95_7f2d) >> 2;
+            std::sync::Arc::new(Int64Array::from_iter_values((0..ROWS).map(noise))) as ArrayRef
+        };
+        let batch = RecordBatch::try_from_iter(names.map(|name| (name, column(name)))).expect("a batch");
+        let file = std::fs::File::create(path(file)).expect("a file");
+        let mut writer = parquet::arrow::ArrowWriter::try_new(file, batch.schema(), None).expect("a writer");
+        writer.write(&batch).and_then(|()| writer.close()).expect("written");
+    }
+    let sent = || sum(&scrape(&cluster, "*/*"), "quipu_link_bytes_total", &["direction=\"sent\""]);
+    // Each job with the number of column chunks that it reads. A file is one row group of five shards.
+    let jobs: [(&str, &[&str], i64); 4] = [
+        ("parts/k=1/a.parquet", &["--where", "x % 50000 == 0"], 3),
+        ("parts/k=1/a.parquet", &["--set", "d=lag(y)", "--where", "x % 50000 == 0", "--select", "x,d"], 4),
+        ("parts", &["--by", "k", "--reduce", "max(x)"], 2),
+        ("parts", &["--set", "d=lag(z)", "--reduce", "max(d)"], 4),
+    ];
+    for (table, options, chunks) in jobs {
+        let (table, before) = (path(table), sent());
+        let job = [&["map", &table], options].concat();
+        assert_eq!(cluster.output(&job), run(&job).ok(), "{job:?}");
+        let times = (sent() - before) / (8 * ROWS * chunks) as f64;
+        assert!((0.2..2.0).contains(&times), "{job:?}: {times}");
+    }
+}

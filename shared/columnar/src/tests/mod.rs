@@ -5,6 +5,7 @@ mod charges;
 mod datasets;
 mod footers;
 mod ipc;
+mod packing;
 mod pages;
 mod sharing;
 

@@ -2,6 +2,7 @@
 
 use super::range_index::BlockStart;
 use super::records::CsvLayout;
+use super::schema::positions_in_part;
 use super::slices::{PartSlice, TextSpan, contents};
 use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, PartSlices, in_parallel};
 use crate::{RecordIndexer, TableError};
@@ -28,6 +29,8 @@ pub struct DatasetIndex {
     parts: Vec<TablePart>,
     schema: TableSchema,
     opener: Arc<dyn PartOpener>,
+    /// The columns that shards receive of uploaded Parquet files; `None` for all.
+    sent_columns: Option<Vec<usize>>,
     found: RwLock<Vec<IndexedPart>>,
     /// Number of fully indexed parts. [`Self::build`] holds this lock while it runs.
     done: Mutex<usize>,
@@ -64,7 +67,8 @@ pub struct JoinedPart {
 #[derive(Clone, Debug)]
 enum UploadedPart {
     Text(Arc<Source>),
-    Columns(Arc<ColumnarFile>),
+    /// A file, and those of its columns that are sent.
+    Columns(Arc<ColumnarFile>, Option<Arc<[usize]>>),
 }
 
 /// The bytes of an uploaded part that are sent with a slice.
@@ -121,7 +125,13 @@ impl DatasetIndex {
         let each = |part: &TablePart| size_of::<(TablePart, IndexedPart)>() + 3 * part.name.len();
         let memory_bytes = AtomicU64::new(parts.iter().map(each).sum::<usize>() as u64);
         let (found, done, rows_known, stopped) = Default::default();
-        Self { parts, schema, opener, found, done, rows_known, memory_bytes, stopped }
+        Self { parts, schema, opener, sent_columns: None, found, done, rows_known, memory_bytes, stopped }
+    }
+
+    /// Restricts what shards receive of uploaded Parquet files to these columns of the schema.
+    #[must_use]
+    pub fn sending(self, columns: Vec<usize>) -> Self {
+        Self { sent_columns: Some(columns), ..self }
     }
 
     /// Returns the approximate memory use of the index.
@@ -297,12 +307,27 @@ impl DatasetIndex {
         let file = ColumnarFile::open(self.schema.format, source)?;
         let end =
             end_row(first, file.rows()).ok_or_else(|| TableError::Parts("the files have too many rows".into()))?;
-        let uploaded = self.is_uploaded(number).then(|| UploadedPart::Columns(Arc::new(file)));
+        let uploaded = self.is_uploaded(number).then(|| {
+            let columns = self.sent_columns_of(&self.parts[number], &file);
+            self.memory_bytes.fetch_add(file.map_pages(columns.as_deref()), Ordering::Relaxed);
+            UploadedPart::Columns(Arc::new(file), columns)
+        });
         if uploaded.is_none() {
             self.memory_bytes.fetch_sub(footer_bytes, Ordering::Relaxed);
         }
         self.update(number, |part| (part.rows, part.uploaded) = (first..end, uploaded));
         Ok(end)
+    }
+
+    /// Returns the sorted positions of the sent columns in the file of a part, or `None` for all. A file whose columns do
+    /// not match the schema is sent with all of them, and its shard reports the error.
+    fn sent_columns_of(&self, part: &TablePart, file: &ColumnarFile) -> Option<Arc<[usize]>> {
+        let sent = self.sent_columns.as_ref()?;
+        let names = Vec::from_iter(file.types().fields().iter().map(|field| field.name().as_str()));
+        let positions = positions_in_part(&self.schema, part.values.len(), &names).ok()?;
+        let mut columns = Vec::from_iter(sent.iter().filter_map(|column| *positions.get(*column)?));
+        columns.sort_unstable();
+        Some(columns.into())
     }
 
     /// Indexes a text part whose first row has the dataset row number `first`. Returns the row number after the part's
@@ -375,7 +400,9 @@ impl DatasetIndex {
             let text = if self.schema.format.is_columnar() { TextSpan::default() } else { indexed.span(&shared)? };
             let payload = indexed.uploaded.clone().map(|uploaded| match uploaded {
                 UploadedPart::Text(source) => Payload::Text(source, text.bytes.clone()),
-                UploadedPart::Columns(file) => Payload::Columns(Arc::clone(&file), file.packing(&own, None)),
+                UploadedPart::Columns(file, columns) => {
+                    Payload::Columns(Arc::clone(&file), file.packing(&own, columns.as_deref()))
+                }
             });
             let part = self.parts[number].clone();
             let (dir, sent_bytes) = (self.opener.dir(&part), payload.as_ref().map(Payload::bytes));
