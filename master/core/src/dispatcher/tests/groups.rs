@@ -1,6 +1,6 @@
 //! Tests of merging, spilling and storing groups.
 
-use super::{Bench, results_of, sweep, work_on};
+use super::{Bench, results_of, sweep, work_on, work_with_pause};
 use futures_util::StreamExt;
 use quipu_api::service::{Code, DataService, JobState, QueueService, StatusService};
 use quipu_master_store::memory::HeldKind;
@@ -11,6 +11,7 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobSpec, Reduction, RowFormat};
+use std::sync::Arc;
 
 /// Returns a job of `blocks` blocks, each of which contains all `BLOCK_ROWS` groups once.
 fn grouped(blocks: u64) -> JobSpec {
@@ -56,9 +57,10 @@ async fn checkpoints_include_each_partial_result_exactly_once() {
     let bench = Bench::start(10, |kv| kv).await;
     bench.opener.ledger.memory().set_max(HeldKind::Jobs, 4_000_000);
     let spec = with_large_partials(60);
-    let _worker = work_on(&bench, &spec).await;
+    // Checkpoints are recorded in the background, so the last block waits until one was checked.
+    let resume = Arc::new(tokio::sync::Notify::new());
+    let _worker = work_with_pause(&bench, &spec, 59 * BLOCK_ROWS, Arc::clone(&resume)).await;
     let job = bench.submit(spec).await;
-    let (mut checkpoints, mut stored_bytes_max) = (std::collections::BTreeSet::new(), 0);
     let groups_with = |result: &[u8], blocks: u64| {
         String::from_utf8_lossy(result).lines().filter(|line| line.ends_with(&format!(":{blocks}}}"))).count() as u64
     };
@@ -70,10 +72,10 @@ async fn checkpoints_include_each_partial_result_exactly_once() {
         let (rows, Some(runs)) = (recorded.progress.rows(), recorded.progress.runs) else { continue };
         let result = recorded.reducers.expect("groups").finish(rows, 0).expect("a result");
         assert_eq!(groups_with(&result, rows / BLOCK_ROWS), BLOCK_ROWS);
-        checkpoints.insert(runs.present.rows);
-        stored_bytes_max = stored_bytes_max.max(bench.opener.ledger.document_bytes(job));
+        if runs.present.rows > 0 && bench.opener.ledger.document_bytes(job) > 0 {
+            resume.notify_one();
+        }
     }
-    assert!(checkpoints.len() > 1 && stored_bytes_max > 0, "{checkpoints:?}, {stored_bytes_max}");
     assert_eq!(groups_with(&results_of(&bench, job).await, 60), BLOCK_ROWS);
     bench.tree.stop().await;
 }

@@ -46,7 +46,8 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio_util::task::AbortOnDropHandle;
 
 struct Sent(mpsc::UnboundedSender<WorkerCommand>);
 
@@ -309,12 +310,17 @@ async fn results_of(bench: &Bench, job: JobId) -> Vec<u8> {
 }
 
 /// Starts a worker that runs the shards of jobs with this spec, a block at a time, until the handle is dropped.
-async fn work_on(bench: &Bench, spec: &JobSpec) -> tokio_util::task::AbortOnDropHandle<()> {
+async fn work_on(bench: &Bench, spec: &JobSpec) -> AbortOnDropHandle<()> {
+    work_with_pause(bench, spec, u64::MAX, Arc::default()).await
+}
+
+/// Like [`work_on`], but the block at `paused_row` waits until `resume` is notified.
+async fn work_with_pause(bench: &Bench, spec: &JobSpec, paused_row: u64, resume: Arc<Notify>) -> AbortOnDropHandle<()> {
     use quipu_calc::program::{JobProgram, ProgramInput};
     let program = JobProgram::compile(spec, &Default::default(), Default::default()).expect("a job");
     let memory = quipu_calc::memory::RunMemory::new(quipu_calc::budget::ByteBudget::new("test", u64::MAX));
     let mut worker = bench.join(1, 1).await;
-    tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
+    AbortOnDropHandle::new(tokio::spawn(async move {
         while let Some(command) = worker.commands.recv().await {
             let WorkerCommand::LeaseShard { lease, first_row, rows, .. } = command else { continue };
             let block = first_row..first_row + BLOCK_ROWS;
@@ -330,6 +336,9 @@ async fn work_on(bench: &Bench, spec: &JobSpec) -> tokio_util::task::AbortOnDrop
                 run_bytes: Default::default(),
             };
             worker.send(WorkerEvent::ShardAccepted(lease));
+            if first_row == paused_row {
+                resume.notified().await;
+            }
             worker.send(WorkerEvent::ShardCompleted { lease, busy_us: 1_000, output });
         }
     }))
