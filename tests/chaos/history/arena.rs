@@ -608,7 +608,10 @@ fn new_secret() -> String {
     String::from_utf8(made.stdout).expect("text")
 }
 
+/// Replaces the file by renaming, because a node that reloads it meanwhile would find it empty.
 fn write_secrets(path: &Path, secrets: &str) {
-    fs::write(path, secrets).expect("secret file");
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("permissions");
+    let new = path.with_extension("new");
+    fs::write(&new, secrets).expect("secret file");
+    fs::set_permissions(&new, fs::Permissions::from_mode(0o600)).expect("permissions");
+    fs::rename(new, path).expect("renamed");
 }
