@@ -5,7 +5,7 @@ use crate::program::sheet::ValueSource;
 use proptest::prelude::*;
 use proptest::sample::select;
 use quipu_engine::Plan;
-use quipu_formula::{Evaluator, Formula};
+use quipu_formula::{Evaluator, Formula, FormulaError};
 use quipu_ir::TypedFormula;
 use quipu_kernel::compare::order;
 use quipu_spec::decimal::Decimal;
@@ -50,6 +50,14 @@ fn statistics(rows: &[Row], column: usize) -> ColumnBounds {
 
 fn parse(text: &str) -> Formula {
     Formula::parse(text, &FormulaLimits::default()).unwrap()
+}
+
+/// Evaluates a formula as a job does, for which a null in a strict column is the result, whatever else might fail.
+fn evaluate(formula: &Formula, values: &[(String, Scalar)]) -> Result<Scalar, FormulaError> {
+    if values.iter().any(|(name, value)| *value == Scalar::Empty && formula.names().strict.contains(name)) {
+        return Ok(Scalar::Empty);
+    }
+    Evaluator::new(formula, &[], values, &FormulaLimits::default()).evaluate_once()
 }
 
 /// Returns whether statistics exclude `rows`. Each of `replaced` computes a column anew, before the `conjuncts` run.
@@ -169,14 +177,13 @@ proptest! {
         texts in prop::collection::vec(condition(), 1..3),
         rows in prop::collection::vec(prop::array::uniform6(0..6_usize), 1..4),
     ) {
-        let limits = FormulaLimits::default();
         let conjuncts = Vec::from_iter(texts.iter().map(|text| parse(text)));
         for row in if excludes(&replaced, &conjuncts, &rows) { &rows[..] } else { &[] } {
             let mut values = Vec::from_iter((0..6).map(|at| (COLUMNS[at].0.to_owned(), cell(at, row[at]))));
             for (column, text) in &replaced {
-                values[*column].1 = Evaluator::new(&parse(text), &[], &values, &limits).evaluate_once().unwrap();
+                values[*column].1 = evaluate(&parse(text), &values).unwrap();
             }
-            let mut results = conjuncts.iter().map(|own| Evaluator::new(own, &[], &values, &limits).evaluate_once());
+            let mut results = conjuncts.iter().map(|own| evaluate(own, &values));
             let value = results.find(|value| !matches!(value, Ok(Scalar::Boolean(true))));
             prop_assert!(matches!(value, Some(Ok(Scalar::Boolean(false) | Scalar::Empty))), "{value:?} for {values:?}");
         }
