@@ -10,6 +10,7 @@ use super::{ColumnarReader, ColumnarSchema, Decode, FOOTER_BYTES_MAX, RowsReques
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, OffsetSizeTrait};
 use arrow_schema::{DataType, Schema, SchemaRef};
+use parquet::basic::Type;
 use parquet::file::statistics::Statistics;
 use quipu_kernel::budget::ByteBudget;
 use quipu_kernel::memory::RunMemory;
@@ -111,6 +112,18 @@ impl ColumnarFile {
             ColumnarFormat::Arrow(file) => &file.starts,
         };
         starts.get(starts.partition_point(|start| *start < row)).copied().unwrap_or(self.rows())
+    }
+
+    /// Returns the most bytes that the strings among `columns` take in one row group of Parquet, once decompressed.
+    pub fn group_text_bytes(&self, columns: &[usize]) -> u64 {
+        let Some(file) = self.parquet() else { return 0 };
+        let is_text = |leaf: &usize| file.leaves().column(*leaf).physical_type() == Type::BYTE_ARRAY;
+        let leaves = Vec::from_iter(columns.iter().filter_map(|column| file.leaf_of(*column)).filter(is_text));
+        let bytes = |group| {
+            let chunks = leaves.iter().map(|leaf| file.chunk(group, *leaf).uncompressed.unsigned_abs());
+            chunks.fold(0, u64::saturating_add)
+        };
+        (0..file.footer.row_groups.groups.len()).map(bytes).max().unwrap_or(0)
     }
 
     /// Returns the columns of doubles that hold only nulls according to Parquet's statistics. pandas writes a column

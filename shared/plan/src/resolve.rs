@@ -78,8 +78,6 @@ impl TableOpener {
             opened.warnings.iter().for_each(|warning| self.observer.warn(warning));
             name_replaced_columns(spec, &opened.schema)?;
             bind_nulls(spec, &opened.schema, &sources.null_as)?;
-            spec.copy_chunks = may_copy_chunks(spec, &opened, |path| self.storage.folders.open(None, path).ok());
-            spec.copy_zstd = spec.copy_chunks;
             table = Some(opened);
         }
         if let (JobKind::Map { schema, input, .. }, Some(table)) = (&mut spec.kind, &table) {
@@ -87,6 +85,11 @@ impl TableOpener {
         }
         let empty = table.as_ref().map_or(&[][..], |table| &table.empty);
         fit_empty_columns(spec, empty, &lookups, &self.limits.formula);
+        if let (Some(table), Some(_)) = (&table, input) {
+            let open = |path: &_| self.storage.folders.open(None, path).ok();
+            spec.copy_chunks = may_copy_chunks(spec, table, &self.limits.formula, open);
+            spec.copy_zstd = spec.copy_chunks;
+        }
         if let (JobKind::Map { schema, .. }, Some(table), Some(_)) = (&spec.kind, &table, input) {
             table.untyped_columns(schema).iter().for_each(|warning| self.observer.warn(warning));
         }

@@ -95,6 +95,34 @@ fn same_seed_gives_the_same_draws_in_samples_grids_and_tables() {
 }
 
 #[test]
+fn long_computed_strings_do_not_get_the_large_row_groups_of_the_input() {
+    use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
+    use parquet::file::reader::{FileReader, SerializedFileReader};
+    const ROWS: usize = 150_000;
+    let dir = tempfile::tempdir().expect("a directory");
+    let texts = StringArray::from_iter_values((0..ROWS).map(|row| format!("{row:600}")));
+    let columns: [(_, ArrayRef, _); 2] =
+        [("x", std::sync::Arc::new(Int64Array::from(vec![1; ROWS])), true), ("s", std::sync::Arc::new(texts), true)];
+    let batch = RecordBatch::try_from_iter_with_nullable(columns).expect("a batch");
+    let properties = parquet::file::properties::WriterProperties::builder();
+    let properties = properties.set_compression(parquet::basic::Compression::SNAPPY).build();
+    let file = std::fs::File::create(dir.path().join("in.parquet")).expect("a file");
+    let mut writer = parquet::arrow::ArrowWriter::try_new(file, batch.schema(), Some(properties)).expect("a writer");
+    writer.write(&batch).and_then(|()| writer.close()).expect("written");
+    let jobs: [(&[&str], bool); 4] = [
+        (&["--set=y=len(s)", "--set=z=len(s)"], true),
+        (&["--set=y=str(x)", "--set=z=str(x + 1)"], true),
+        (&["--set=y=left(s, 2)", "--set=z=right(s, 2)"], false),
+        (&["--set=y=lag(left(s, 2))"], false),
+    ];
+    for (sets, is_copied) in jobs {
+        run_in(dir.path(), &[&["map", "in.parquet", "-o", "out.parquet", "--drop=s"], sets].concat()).ok();
+        let file = std::fs::File::open(dir.path().join("out.parquet")).expect("an output");
+        assert_eq!(SerializedFileReader::new(file).expect("Parquet").num_row_groups() == 1, is_copied, "{sets:?}");
+    }
+}
+
+#[test]
 fn many_computed_columns_do_not_get_the_large_row_groups_of_the_input() {
     use arrow_array::{ArrayRef, Int64Array, RecordBatch};
     use parquet::file::reader::{FileReader, SerializedFileReader};

@@ -127,6 +127,8 @@ impl Rows for CopyingRows {
                 CopyError::Output(error) => RunError::Output(format!("write rows: {error}")).into(),
             })
         })?;
+        // A row group cannot end early here, and is in memory twice when it is written.
+        self.memory.fit_large(self.writer.buffered_bytes());
         Ok(self.memory.resize(&mut self.charge, self.writer.buffered_bytes())?)
     }
 }
