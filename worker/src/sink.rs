@@ -95,8 +95,12 @@ pub(crate) fn write_rows(
     let bad_rows = |error: io::Error| final_failure(Code::BadField, error.to_string());
     let is_decoded = spec.format == RowFormat::Parquet && !sink.partition_by.is_empty();
     let bytes = if is_decoded { split::decoded_bytes(&rows).map_err(bad_rows)? } else { 0 };
+    let other_format = if spec.format == RowFormat::Parquet { ", if need be with -O csv" } else { "" };
     let _charge = memory.charge(bytes + ROW_COPIES * rows.len() as u64).map_err(|over| AttemptFailure {
-        reason: format!("the files of a shard need more memory than a worker has: {over}; write CSV with fewer --file-rows, or leave out --direct"),
+        reason: format!(
+            "the files of a shard need more memory than a worker has: {over}; give fewer \
+             --file-rows{other_format}, or leave out --direct"
+        ),
         code: over.is_final().then_some(Code::WorkerMemory),
         lost: None,
         fault: None,

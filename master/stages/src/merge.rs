@@ -1,7 +1,7 @@
 //! The merge stage: which worker merges which range of keys, and which files the workers have written.
 
 use crate::partials::job_error;
-use crate::runs::HeldRuns;
+use crate::runs::{HeldRuns, RUNS_MAX};
 use bytes::Bytes;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::reduce::{KeyRanges, KeySamples, ReduceError};
@@ -20,6 +20,9 @@ const FILE_LIST_BYTES_MAX: usize = 32 << 20;
 /// memory. With smaller objects, the requests would take longer than the merge.
 const OBJECT_RANGE_GROUPS: u64 = 1 << 18;
 const SMALL_RUNS_BYTES_MAX: u64 = 32 << 20;
+/// The target bytes of the runs in one key range of a serial merge, and the most ranges that are cut to reach it.
+const SERIAL_RANGE_BYTES: u64 = 16 << 20;
+const SERIAL_RANGES_MAX: u64 = 1024;
 
 /// Refuses a list of files that is too long for the job log.
 pub fn check_file_list(bytes: usize) -> Result<(), ServiceError> {
@@ -68,7 +71,12 @@ impl MergeInput {
         let run_bytes = self.runs.0.values().fold(0, |bytes: u64, held| bytes.saturating_add(held.run.bytes));
         let has_large_ranges = self.prefers_few_files && !self.is_serial && run_bytes <= SMALL_RUNS_BYTES_MAX;
         let range_groups = range_groups.or(has_large_ranges.then_some(OBJECT_RANGE_GROUPS));
-        let (ranges, mut unassigned) = (self.samples.into_ranges(range_groups), BTreeMap::<_, VecDeque<_>>::new());
+        // The size of the runs depends on the sharding, so only ranges that do not become files may depend on it. The
+        // one lease of a serial merge lists the runs of every range.
+        let listed_max = (RUNS_MAX / self.runs.0.len().max(1)) as u64;
+        let by_size = (run_bytes / SERIAL_RANGE_BYTES).min(SERIAL_RANGES_MAX).min(listed_max);
+        let samples = self.samples.with_ranges_min(if self.is_serial { by_size } else { 0 });
+        let (ranges, mut unassigned) = (samples.into_ranges(range_groups), BTreeMap::<_, VecDeque<_>>::new());
         for number in 0..ranges.count() {
             let holder = ranges.main_run(number).and_then(|first_row| self.runs.0.get(&first_row)?.holder.clone());
             unassigned.entry(holder).or_default().push_back(number);
@@ -173,15 +181,25 @@ mod tests {
     use super::*;
     use quipu_calc::reduce::{row_file, write_entry};
 
-    /// Returns the number of ranges for a run of 150,000 keys whose reported size is `bytes`.
     fn ranges(prefers_few_files: bool, bytes: u64, range_groups: Option<u64>) -> u64 {
+        ranges_of(MergeInput::new(u64::MAX).few_files(prefers_few_files), bytes, range_groups)
+    }
+
+    /// Returns the number of ranges for a run of 150,000 keys whose reported size is `bytes`.
+    fn ranges_of(mut input: MergeInput, bytes: u64, range_groups: Option<u64>) -> u64 {
         let mut entries = Vec::new();
         (0..150_000_u64).for_each(|key| write_entry(&mut entries, &key.to_be_bytes(), &[]));
         let (_, mut summary) = row_file(entries, 0).unwrap().unwrap();
         summary.file.bytes = bytes;
-        let mut input = MergeInput::new(u64::MAX).few_files(prefers_few_files);
         input.add(RowRange { first_row: 0, rows: 1 }, &summary.to_bytes(), None).unwrap();
-        input.plan(range_groups).0.units()
+        input.plan(range_groups).0.ranges.count()
+    }
+
+    #[test]
+    fn serial_merge_of_long_groups_has_more_ranges() {
+        let serial = |bytes| ranges_of(MergeInput::new(u64::MAX).serial(true), bytes, None);
+        assert_eq!([serial(1 << 20), serial(50 * SERIAL_RANGE_BYTES)], [4, 50]);
+        assert_eq!(ranges(false, 50 * SERIAL_RANGE_BYTES, None), 4);
     }
 
     #[test]

@@ -281,12 +281,19 @@ pub struct KeySamples {
     /// The downsampling factor: only one in this many of the sampled keys that shards report is kept.
     thinning: u64,
     groups_max: u64,
+    ranges_min: u64,
 }
 
 impl KeySamples {
     /// Creates a collector for a job that may have `groups_max` groups.
     pub fn new(groups_max: u64) -> Self {
-        Self { files: Vec::new(), samples: BTreeSet::new(), thinning: 1, groups_max }
+        Self { files: Vec::new(), samples: BTreeSet::new(), thinning: 1, groups_max, ranges_min: 0 }
+    }
+
+    /// Makes [`Self::into_ranges`] return at least this many ranges, as far as there are sampled keys.
+    #[must_use]
+    pub fn with_ranges_min(self, ranges_min: u64) -> Self {
+        Self { ranges_min, ..self }
     }
 
     /// Adds a shard's output: a serialized [`GroupSummary`], or no bytes if the shard had no groups.
@@ -323,7 +330,7 @@ impl KeySamples {
             Some(groups) => estimate.div_ceil(groups.max(sampling)),
             None => default().max(estimate.div_ceil(RANGE_GROUPS_MAX)),
         };
-        let count = (count as usize).min(samples.len());
+        let count = (count.max(self.ranges_min) as usize).min(samples.len());
         let later = (1..count).map(|number| samples[number * samples.len() / count].clone());
         let starts = std::iter::once(Vec::new()).chain(later);
         let middles = (0..count).map(|number| samples[(2 * number + 1) * samples.len() / (2 * count)]);
