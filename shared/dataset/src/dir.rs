@@ -249,7 +249,7 @@ impl DatasetDir {
         }
         Err(DatasetError::InvalidData {
             message: format!("{} is over a worker's limit of {WORKER_MANIFEST_BYTES_MAX} bytes", self.at(MANIFEST)),
-            hint: Some("write fewer files, or begin another dataset"),
+            hint: Some("write fewer files, with more --file-rows or fewer partitions, or begin another dataset"),
         })
     }
 

@@ -143,6 +143,26 @@ fn partition_columns_lose_no_values() {
 }
 
 #[test]
+fn partition_value_beyond_its_type_is_kept_as_text_with_a_warning() {
+    let dir = Files::new(&[]);
+    let days = Arc::new(arrow_array::Date32Array::from(vec![0, i32::MAX]));
+    let numbers = Arc::new(arrow_array::UInt64Array::from(vec![9, u64::MAX]));
+    dir.write_parquet("t.parquet", vec![("id", Arc::new(Int64Array::from(vec![1, 2]))), ("d", days), ("u", numbers)]);
+    for format in ["parquet", "csv"] {
+        for (key, ty, value) in [("d", "date", "+5881580-07-11"), ("u", "int", "18446744073709551615")] {
+            let out = format!("{key}-{format}/");
+            dir.run(&format!("map t.parquet --select id,{key} --partition-by {key} -O {format} -o {out}")).ok();
+            let read = dir.run(&format!("map {out} --where 'id == 2' -O csv"));
+            says(read.err.clone(), &[&format!("was written as {ty}, but is read as text"), value]);
+            assert_eq!((read.code, read.out), (Some(0), format!("id,{key}\n2,{value}\n")));
+            dir.run(&format!("map {out} --types {key}=string --strict")).ok();
+        }
+    }
+    let sorted = dir.run("map u-parquet/ --types u=string --sort 'dec(u)' --select id -O csv --strict");
+    assert_eq!(sorted.ok(), "id\n1\n2\n");
+}
+
+#[test]
 fn lossy_type_inference_warns_even_when_stderr_is_not_a_terminal() {
     let files = Files::new(&[("t.csv", "at,id,x\n2024-02-29T10:00:00,9007199254740993,1\n,0.5,2\n")]);
     files.write("latin.csv", b"name,x\nG\xf6del,1\n");

@@ -239,7 +239,12 @@ impl PartReader<'_> {
             let is_declared = given_type(&types, &key.name).is_some()
                 || self.options.file_column.as_ref() == Some(&key.name)
                 || parts.iter().all(|ready| self.written.get(&ready.part.name, &key.name) == Some(key.ty));
-            if !is_declared {
+            if is_declared {
+                continue;
+            }
+            if let Some(text) = self.lost_key_type(key, files.iter().map(|(file, values)| (file, &values[index]))) {
+                table.warnings.push(TableWarning { column: None, text });
+            } else {
                 let has_text = |text: &&str| !text.is_empty();
                 let texts = files.iter().filter_map(|(_, values)| values[index].as_deref()).filter(has_text).collect();
                 let kept =
@@ -248,6 +253,30 @@ impl PartReader<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns a warning if a partition column is read as strings because a value does not fit its recorded type, as a
+    /// date after the year 9999 or an unsigned int of 64 bits may not.
+    fn lost_key_type<'f>(
+        &self,
+        key: &TableColumn,
+        mut values: impl Iterator<Item = (&'f FoundFile, &'f Option<String>)>,
+    ) -> Option<String> {
+        let (value, ty) = values.find_map(|(file, value)| {
+            let (value, ty) = (value.as_deref()?, self.written.get(&file.name, &key.name)?);
+            PathColumn(TableColumn { ty, ..key.clone() }).value(Some(value)).is_err().then_some((value, ty))
+        })?;
+        let name = &key.variable;
+        let by_value = if ty == ColumnType::Int && value.parse::<u64>().is_ok() {
+            format!(", and dec({name}) converts it to a number")
+        } else {
+            String::new()
+        };
+        Some(format!(
+            "partition column {name:?} was written as {}, but is read as text because of the value {value:?}; --types \
+             {name}=string confirms the text{by_value}",
+            ty.name()
+        ))
     }
 
     /// Warns of keys that are wide decimals and lose digits. Unless keys are known to merge, the result may be right.

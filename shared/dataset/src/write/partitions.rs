@@ -9,8 +9,7 @@ use arrow_schema::{DataType, Field};
 use arrow_select::take::take_record_batch;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use quipu_calc::render::write_plain;
-use quipu_spec::job::Scalar;
+use quipu_spec::calendar::write_date;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -115,9 +114,8 @@ fn key_text(array: &dyn Array, row: usize) -> Option<Vec<u8>> {
         DataType::Utf8View => array.as_string_view().value(row).into(),
         DataType::Boolean => array.as_boolean().value(row).to_string().into_bytes(),
         DataType::Date32 => {
-            let (days, mut text) = (array.as_primitive::<Date32Type>().value(row).into(), Vec::new());
-            let is_date = quipu_spec::calendar::DATES.contains(&days);
-            write_plain(&mut text, &if is_date { Scalar::Date(days) } else { Scalar::Int(days) });
+            let mut text = Vec::new();
+            write_date(&mut text, array.as_primitive::<Date32Type>().value(row).into());
             text
         }
         _ => return None

@@ -156,7 +156,8 @@ impl Splitter {
                 goes_on = next(&mut held)?;
                 if held.partitions.len() > PARTITIONS_MAX {
                     return Err(io::Error::other(format!(
-                        "--partition-by: the rows have more than {PARTITIONS_MAX} partitions; choose columns with fewer values"
+                        "--partition-by: the rows have more than {PARTITIONS_MAX} partitions; choose columns with fewer \
+                         values, or write them in several jobs with --where and --overwrite-partitions"
                     )));
                 }
             }
