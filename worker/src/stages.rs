@@ -21,8 +21,8 @@ use quipu_spec::stage::{KeyRange, Stage};
 use std::io;
 use std::sync::Arc;
 
-const RANGE_ADVICE: &str = "keys that agree in their first 200 bytes are never split: put the part that differs first, as \
-                            a key of its own, or leave out --direct. For other keys, give fewer --file-rows";
+const RANGE_ADVICE: &str = "give fewer --file-rows, or leave out --direct. Keys that agree in their first 200 bytes are \
+                            never split: put the part that differs first, as a key of its own";
 
 /// Finds the records in a byte range.
 pub(crate) fn index_file(task: &ShardTask, file: TableFile, range: &FileRange) -> Result<ProgramOutput, RunError> {
