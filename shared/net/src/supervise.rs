@@ -166,6 +166,10 @@ impl Actor for Supervisor {
             _ => return Ok(()),
         };
         let Some(index) = state.index_of(who.get_id()) else { return Ok(()) };
+        // A runtime that shuts down cancels every task, including new ones. That is no failure of the child.
+        if crate::tasks::spawn(async {}).await.is_err() {
+            return Err(format!("{}: the runtime has shut down", state.name).into());
+        }
         let child = state.children[index].0.name.clone();
         if !state.restarts.admit(Instant::now()) {
             tracing::error!(supervisor = state.name, child, error = reason, "too many restarts, giving up");
@@ -274,6 +278,21 @@ mod tests {
         }
         supervisor.wait(Some(Duration::from_secs(10))).await.expect("supervisor ends");
         assert!(children.try_recv().is_err(), "no third start");
+    }
+
+    #[test]
+    fn child_is_not_restarted_on_a_runtime_that_has_shut_down() {
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+        let (living, closed) = (runtime(), runtime().handle().clone());
+        let (supervisor, mut children) = living.block_on(supervised(3));
+        let child = living.block_on(children.recv()).expect("first start").get_cell();
+        let spec = ChildSpec::new("fragile", |_| panic!("the child is started again"));
+        let restarts = RestartLog::new(RestartIntensity::default());
+        let mut state = SupervisorState { name: "test".into(), children: vec![(spec, child.clone())], restarts };
+        let _within = closed.enter();
+        let event = SupervisionEvent::ActorTerminated(child, None, None);
+        let handled = Supervisor.handle_supervisor_evt(supervisor, event, &mut state).now_or_never();
+        assert_eq!(handled.expect("no wait").unwrap_err().to_string(), "test: the runtime has shut down");
     }
 
     #[test]
