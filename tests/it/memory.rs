@@ -146,11 +146,14 @@ fn dictionary_encoded_text_is_written_in_bounded_memory() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let rows = 50_000;
     let path = dictionary(dir.path(), rows);
-    for slots in ["1", "4"] {
-        let (peak, ran, bytes) = embedded(slots, &["map", "1", text(&path), "-O", "csv"]);
+    // With the default limit, the heaps of the four slots and of the output are padded for huge pages.
+    for (slots, limit, padding) in [("1", None, 0), ("4", Some("335544320"), 0), ("4", None, 5 * (32 << 20))] {
+        let mut job = command::quipu(&["map", "1", text(&path), "-O", "csv", "--slots", slots, "--quiet"]);
+        job.envs(limit.map(|bytes| ("QUIPU_WORKER__MEMORY_BYTES_MAX", bytes)));
+        let (peak, ran, bytes) = measured(job.spawn().expect("start quipu"));
         // Each row is the text, a comma, 1 and its line end; the header is `a,result`.
         assert_eq!((ran.code, bytes), (Some(0), rows as u64 * 30_003 + 9), "{}", ran.err);
-        assert!(peak < EMBEDDED_BYTES_MAX, "{peak} bytes with {slots} slots");
+        assert!(peak < EMBEDDED_BYTES_MAX + padding, "{peak} bytes with {slots} slots and the limit {limit:?}");
     }
 }
 
