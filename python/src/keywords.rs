@@ -1,6 +1,6 @@
 //! Reads the keyword arguments of a call, by name and with their types.
 
-use quipu_calc::syntax::{split_with_blanks, unquoted};
+use quipu_calc::column_list::{parse_headers, split_headers};
 use quipu_run::failure::Failure;
 use quipu_run::parse::option_code;
 use quipu_spec::error::Code;
@@ -151,17 +151,13 @@ impl Keywords {
     /// Takes a list of texts, splitting each value at the commas that are not within a name in backticks.
     pub(crate) fn list(&mut self, keyword: &'static str) -> Vec<String> {
         let lists: Vec<String> = self.all(keyword, str::parse);
-        let mut items = Vec::new();
-        for list in &lists {
-            let parts = if list.contains('`') { split_with_blanks(list).ok() } else { None };
-            items.extend(parts.unwrap_or_else(|| list.split(',').collect()).into_iter().map(str::to_owned));
-        }
-        items
+        lists.iter().flat_map(|list| split_headers(list)).collect()
     }
 
     /// Like [`Self::list`], but removes the backticks around names.
     pub(crate) fn names(&mut self, keyword: &'static str) -> Vec<String> {
-        self.list(keyword).into_iter().map(|name| unquoted(&name).unwrap_or(name)).collect()
+        let lists: Vec<String> = self.all(keyword, str::parse);
+        lists.iter().flat_map(|list| parse_headers(list)).collect()
     }
 
     /// Returns the first error. Keywords that were not taken are unknown; for `help`, the error lists the known ones.

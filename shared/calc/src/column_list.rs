@@ -1,4 +1,4 @@
-//! Parses the lists of `--by`, `--drop` and `--rename`. A name that has a comma or an `=` is written in backticks.
+//! Parses lists of columns, such as those of `--by` and `--drop`. A name that has a comma or an `=` is written in backticks.
 
 use quipu_formula::{Formula, FormulaLimits};
 use quipu_kernel::syntax::{leading_quoted, split_with_blanks, unquoted};
@@ -47,6 +47,18 @@ fn bare(name: &str) -> String {
 /// Parses a list `NAME,..`.
 pub fn parse_names(text: &str) -> Vec<String> {
     parts(text).into_iter().map(bare).collect()
+}
+
+/// Splits a list of column names at its commas, except within backticks, which are kept. In a list without backticks,
+/// blanks, quotes and parentheses are part of the names.
+pub fn split_headers(text: &str) -> Vec<String> {
+    let parts = if text.contains('`') { split_with_blanks(text).ok() } else { None };
+    parts.unwrap_or_else(|| text.split(',').collect()).into_iter().map(str::to_owned).collect()
+}
+
+/// Like [`split_headers`], but removes the backticks.
+pub fn parse_headers(text: &str) -> Vec<String> {
+    split_headers(text).into_iter().map(|name| unquoted(&name).unwrap_or(name)).collect()
 }
 
 /// Parses a list `OLD=NEW,..`. Text that contains only one `=` is a single rename, even if it contains commas.

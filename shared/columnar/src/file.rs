@@ -1,6 +1,6 @@
 //! Opens a Parquet or Arrow file, and describes its columns and rows.
 
-use super::guard::invalid;
+use super::guard::{guarded, invalid};
 use super::ipc_file::IpcFile;
 use super::ipc_layout::{STREAM_INDEX_BYTES_MAX, is_stream};
 use super::packed::Packing;
@@ -14,7 +14,7 @@ use parquet::basic::Type;
 use parquet::file::statistics::Statistics;
 use quipu_kernel::budget::ByteBudget;
 use quipu_kernel::memory::RunMemory;
-use quipu_pages::Source;
+use quipu_pages::{CheckedPages, PageCharges, Source};
 use quipu_spec::job::{TableFormat, TableSchema};
 use quipu_table_base::cell::EXACT_INT_MAX;
 use quipu_table_base::{TableError, same_name};
@@ -29,6 +29,10 @@ const OPENED_FACTOR: u64 = 8;
 
 /// Memory limit for scanning a column while a job is planned.
 const SEARCH_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+fn search_memory() -> Arc<RunMemory> {
+    RunMemory::new(ByteBudget::new("the search for lost digits", SEARCH_BYTES_MAX))
+}
 
 /// An open file whose footer is read and checked.
 #[derive(Clone, Debug)]
@@ -140,6 +144,33 @@ impl ColumnarFile {
         (0..file.leaves().num_columns()).filter(is_null).map(column).collect()
     }
 
+    /// Returns the top-level columns that Parquet stores as INT96.
+    pub fn int96_columns(&self) -> Vec<usize> {
+        let Some(leaves) = self.parquet().map(|file| file.leaves()) else { return Vec::new() };
+        let is_int96 = |leaf: &usize| {
+            leaves.columns()[*leaf].physical_type() == Type::INT96 && leaves.get_column_root(*leaf).is_primitive()
+        };
+        (0..leaves.num_columns()).filter(is_int96).map(|leaf| leaves.get_column_root_idx(leaf)).collect()
+    }
+
+    /// Returns whether the first page of one of the [`Self::int96_columns`] has digits below a microsecond, which
+    /// readers cut.
+    ///
+    /// # Errors
+    /// If that page cannot be read.
+    pub fn int96_has_nanoseconds(&self, column: usize) -> Result<bool, TableError> {
+        let Some(file) = self.parquet().filter(|_| self.int96_columns().contains(&column)) else { return Ok(false) };
+        let Some((leaf, group)) = file.leaf_of(column).zip(file.groups_of(&(0..file.rows())).next()) else {
+            return Ok(false);
+        };
+        let charges = PageCharges::new(search_memory(), Arc::default(), 1);
+        guarded(TableFormat::Parquet, || {
+            let descriptor = &file.leaves().columns()[leaf];
+            CheckedPages::open(&file.shared_source(), file.chunk(group, leaf), descriptor, None, charges)?
+                .next_has_nanoseconds()
+        })
+    }
+
     /// Returns whether Parquet's statistics show that the column `name` has ints beyond those that floats hold exactly.
     pub fn has_long_ints(&self, name: &str) -> bool {
         let Some(file) = self.parquet() else { return false };
@@ -163,8 +194,7 @@ impl ColumnarFile {
         let (kept, rows) = (Some(vec![column]), 0..rows);
         let request =
             RowsRequest { wanted: &[], decode: Decode::All, kept, whole_blocks: false, rows, predicates: &[] };
-        let memory = RunMemory::new(ByteBudget::new("the search for lost digits", SEARCH_BYTES_MAX));
-        self.read(&self.schema()?.schema, request, &memory, &Arc::default())
+        self.read(&self.schema()?.schema, request, &search_memory(), &Arc::default())
     }
 
     /// Returns the file's length.

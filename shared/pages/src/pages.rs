@@ -484,6 +484,23 @@ impl CheckedPages {
         Ok(growth as u64)
     }
 
+    /// Returns whether the next page of an INT96 column has a timestamp with digits below a microsecond.
+    ///
+    /// # Errors
+    /// If the page cannot be read.
+    pub fn next_has_nanoseconds(&mut self) -> Result<bool> {
+        let values = match self.get_next_page()? {
+            Some(Page::DictionaryPage { buf, .. }) => buf,
+            Some(Page::DataPage { buf, encoding: Encoding::PLAIN, .. }) => after_levels(&buf, self.levels)?,
+            Some(Page::DataPageV2 {
+                buf, encoding: Encoding::PLAIN, rep_levels_byte_len, def_levels_byte_len, ..
+            }) => buf.slice(rep_levels_byte_len as usize + def_levels_byte_len as usize..),
+            _ => return Ok(false),
+        };
+        let has_nanoseconds = |&[ref nanos @ .., _, _, _, _]: &[u8; 12]| i64::from_le_bytes(*nanos) % 1_000 != 0;
+        Ok(values.as_chunks().0.iter().any(has_nanoseconds))
+    }
+
     /// Rejects INT96 timestamps that would overflow in the decoder. `values` comes from a plain-encoded page or a
     /// dictionary page.
     fn check_int96(&self, values: &[u8]) -> Result<()> {

@@ -150,7 +150,7 @@ pub enum TableError {
     },
     /// A formula reads a column whose type formulas do not support.
     #[error(
-        "column {column:?} is {stored}, which a formula can't read; name a value within a struct or list (geo.lat, tags.0), or leave it out"
+        "column {column:?} is {stored}, which a formula can't read; leave it out, or if it is a struct or list, name a value within it (geo.lat, tags.0)"
     )]
     Unreadable {
         /// The name of the column.

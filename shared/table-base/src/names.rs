@@ -96,6 +96,17 @@ pub fn variable_of(header: &str) -> String {
     variables(&[header.to_owned()]).concat()
 }
 
+/// Returns whether the column with this header is named `column_N`, by its position.
+pub fn is_positional(header: &str) -> bool {
+    !is_identifier(header.trim()) && replacement(header, 1) != replacement(header, 2)
+}
+
+/// Returns the first of the last `count` headers whose [variable name](variable_of) another column takes.
+pub fn displaced(headers: &[String], count: usize) -> Option<&String> {
+    let mut last = headers.iter().zip(variables(headers)).skip(headers.len() - count);
+    last.find(|(header, variable)| !is_positional(header) && *variable != variable_of(header)).map(|(header, _)| header)
+}
+
 /// Splits a list `NAME=TYPE,..` into its entries. A name in backticks may have commas.
 pub fn type_entries(mut types: &str) -> Vec<&str> {
     let mut entries = Vec::new();

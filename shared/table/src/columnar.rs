@@ -30,6 +30,7 @@ pub fn infer_columnar(format: TableFormat, source: Source) -> Result<Inferred, T
 pub fn infer_file(file: &ColumnarFile) -> Result<Inferred, TableError> {
     let mut own = inferred(file.schema()?, file.rows());
     own.stored.null_floats = file.null_floats();
+    own.stored.int96 = file.int96_columns();
     Ok(own)
 }
 

@@ -80,6 +80,8 @@ pub struct Inferred {
 pub(super) struct StoredFacts {
     /// The columns of a file that are floats, but hold only nulls.
     pub(crate) null_floats: Vec<usize>,
+    /// The columns of a file that are stored as INT96.
+    pub(crate) int96: Vec<usize>,
     /// The columns of a dataset whose 32-bit floats are widened, each with a file that has such floats.
     pub(crate) widened: Vec<(usize, String)>,
     /// The texts of the warnings that a column's common type may round.
@@ -150,6 +152,11 @@ impl Inferred {
     /// Returns the columns of a Parquet file that are floats, but hold only nulls.
     pub fn null_floats(&self) -> &[usize] {
         &self.stored.null_floats
+    }
+
+    /// Returns the columns of a Parquet file that are stored as INT96.
+    pub fn int96_columns(&self) -> &[usize] {
+        &self.stored.int96
     }
 
     /// Records the notes, warnings and hints of a column.

@@ -8,6 +8,7 @@ use crate::cmd::parse::{Definitions, Formulas, Named, Reductions, Renames, VarsO
 use crate::cmd::{Context, parse};
 use crate::failure::Failure;
 use clap::{Args, ValueEnum};
+use quipu_calc::column_list::split_headers;
 use quipu_calc::formula::{FunctionLibrary, add_needed, defined_name};
 use quipu_run::{JobOptions, QueryRun};
 use quipu_spec::error::Code;
@@ -224,7 +225,7 @@ impl RowJobArgs {
             column: Some(self.rows.column.clone()),
             set,
             lets,
-            select: self.columns.select.clone(),
+            select: self.columns.select.iter().flat_map(|list| split_headers(list)).collect(),
             by: self.rows.by().into_iter().map(QueryFormula::from).collect(),
             reduce: self.rows.reduce.iter().flat_map(|list| list.iter()).map(|(result, _)| result.clone()).collect(),
             having: self.rows.having.clone(),
@@ -298,7 +299,7 @@ pub(crate) struct ColumnArgs {
     /// Write only these columns, in this order
     ///
     /// Formulas and input columns that the selection does not need are skipped.
-    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME,..")]
     select: Vec<String>,
 
     /// Leave these columns out of the output; repeatable

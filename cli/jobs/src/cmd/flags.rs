@@ -3,9 +3,9 @@
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 /// Declares `$args`, a newtype around the option struct `$options`. clap parses the flags of `$flags`, and the listed
-/// fields are moved into `$options`.
+/// fields are moved into `$options`. A field written as `field = function` passes through that function.
 macro_rules! options_from_flags {
-    ($args:ident($options:ident) from $flags:ident { $($field:ident),+ $(,)? }) => {
+    ($args:ident($options:ident) from $flags:ident { $($field:ident $(= $convert:path)?),+ $(,)? }) => {
         #[derive(Clone, Debug, Default)]
         #[allow(unreachable_pub, reason = "only some of these types are exported")]
         pub struct $args(pub $options);
@@ -25,6 +25,7 @@ macro_rules! options_from_flags {
 
             fn from_arg_matches_mut(matches: &mut clap::ArgMatches) -> Result<Self, clap::Error> {
                 let $flags { $($field),+ } = $flags::from_arg_matches_mut(matches)?;
+                $($(let $field = $convert($field);)?)+
                 #[allow(clippy::needless_update, reason = "some options have fields that are no flags")]
                 Ok(Self($options { $($field,)+ ..Default::default() }))
             }

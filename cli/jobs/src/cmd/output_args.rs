@@ -4,6 +4,7 @@ use crate::cmd::flags::{choice, options_from_flags};
 use crate::cmd::parse;
 use crate::output::Format;
 use clap::Args;
+use quipu_calc::column_list::parse_headers;
 use quipu_calc::table::columnar::Codec;
 use quipu_run::{DatasetOptions, DirectOutput, OutputOptions, RejectOptions};
 use std::path::PathBuf;
@@ -48,7 +49,7 @@ options_from_flags!(OutputArgs(OutputOptions) from OutputFlags { output, format,
 #[command(next_help_heading = "Output to a directory (-o DIR/ or -o s3://BUCKET/DIR/)")]
 struct DatasetFlags {
     /// Partition rows into directories NAME=VALUE by these output columns
-    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME,..")]
     partition_by: Vec<String>,
 
     /// Start new files after N rows; for Parquet, at the end of the row group [default: 1048576]
@@ -80,7 +81,11 @@ struct DatasetFlags {
     unsafe_commit: bool,
 }
 
-options_from_flags!(DatasetArgs(DatasetOptions) from DatasetFlags { partition_by, file_rows, overwrite, overwrite_partitions, append, direct, unsafe_commit });
+fn column_names(lists: Vec<String>) -> Vec<String> {
+    lists.iter().flat_map(|list| parse_headers(list)).collect()
+}
+
+options_from_flags!(DatasetArgs(DatasetOptions) from DatasetFlags { partition_by = column_names, file_rows, overwrite, overwrite_partitions, append, direct, unsafe_commit });
 
 /// The output of a job that no client follows.
 #[derive(Debug, Args)]

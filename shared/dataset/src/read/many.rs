@@ -10,14 +10,16 @@ use super::written::{keep_misread_as_text, respell_partition, restore_types};
 use crate::dir::WrittenTypes;
 use crate::dir::layout::{dataset_dirs, enclosing_dirs};
 use crate::error::DatasetError;
-use quipu_calc::table::columnar::{StoredTime, WideKeySearch, has_whole_microseconds, same_name};
+use quipu_calc::table::columnar::{WideKeySearch, same_name};
 use quipu_calc::table::dataset::{
-    OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, common_text_type, given_type, in_parallel, respell_keys,
-    respelled_keys, unite,
+    OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, WrittenColumn, common_text_type, given_type, in_parallel,
+    respell_keys, respelled_keys, unite,
 };
-use quipu_calc::table::{ColumnRole, INFER_ROWS_MAX, Inferred, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
+use quipu_calc::table::{
+    ColumnRole, INFER_ROWS_MAX, Inferred, RECORD_BYTES_MAX, TableError, TableWarning, is_positional,
+};
 use quipu_spec::dataset::{PartLocation, directory_of};
-use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat};
+use quipu_spec::job::{ColumnType, Scalar, Spelling, TableColumn, TableFormat};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
@@ -29,8 +31,8 @@ use std::sync::atomic::Ordering;
 const ROWS_OF_EACH: u64 = 100;
 /// Limits on the rows and files that are searched for digits that formulas lose. A larger table is assumed to contain
 /// nonzero nanoseconds.
-const SEARCHED_ROWS_MAX: u64 = 1 << 20;
-const SEARCHED_FILES_MAX: usize = 32;
+pub(super) const SEARCHED_ROWS_MAX: u64 = 1 << 20;
+pub(super) const SEARCHED_FILES_MAX: usize = 32;
 /// Limits on the excluded files that are consulted for a schema, and on the size of the temporary copy of each.
 const CONSULTED_FILES_MAX: usize = 4;
 const CONSULTED_COPY_BYTES_MAX: u64 = 8 << 20;
@@ -68,13 +70,16 @@ impl PartReader<'_> {
             let mut parts = [(ready, Arc::new(inferred))];
             self.fill_empty_columns(&mut parts)?;
             restore_types(&mut parts, written);
+            let cuts = self.int96_warnings(&parts);
             let [(ready, inferred)] = parts;
             let mut inferred = Arc::unwrap_or_clone(inferred);
             inferred.apply_types(&self.options.types_text()).map_err(failure)?;
+            inferred.warnings.extend(cuts);
             (vec![ready], inferred)
         } else {
-            let (parts, united) =
+            let (parts, mut united) =
                 self.united(paths, &files, &columns, written, !is_one_dataset && !written.is_empty())?;
+            united.warnings.extend(self.int96_warnings(&parts));
             if columns.len() > usize::from(self.options.file_column.is_some()) {
                 let keys = is_one_dataset.then_some(&written.partition_by[..]);
                 advisories.extend(parts.iter().find_map(|(ready, own)| shadowed_column(&ready.part.name, own, keys)));
@@ -149,7 +154,7 @@ impl PartReader<'_> {
                     let column = &own.schema.columns[*index];
                     let has = |role| usage.has(role, column);
                     if own.schema.format.is_columnar() {
-                        has(ColumnRole::Calculated) || has(ColumnRole::Compared)
+                        has(ColumnRole::Calculated) || has(ColumnRole::Compared) || has(ColumnRole::Key)
                     } else {
                         usage.parses(column) || has(ColumnRole::Sorted)
                     }
@@ -256,7 +261,7 @@ impl PartReader<'_> {
     }
 
     /// Returns a warning if a partition column is read as strings because a value does not fit its recorded type, as a
-    /// date after the year 9999 or an unsigned int of 64 bits may not.
+    /// date after the year 9999, a timestamp with nanoseconds or an unsigned int of 64 bits may not.
     fn lost_key_type<'f>(
         &self,
         key: &TableColumn,
@@ -264,11 +269,13 @@ impl PartReader<'_> {
     ) -> Option<String> {
         let (value, ty) = values.find_map(|(file, value)| {
             let (value, ty) = (value.as_deref()?, self.written.get(&file.name, &key.name)?);
-            PathColumn(TableColumn { ty, ..key.clone() }).value(Some(value)).is_err().then_some((value, ty))
+            (!holds(ty, value)).then_some((value, ty))
         })?;
         let name = &key.variable;
         let by_value = if ty == ColumnType::Int && value.parse::<u64>().is_ok() {
             format!(", and dec({name}) converts it to a number")
+        } else if ty == ColumnType::Timestamp && WrittenColumn::new(ty, Spelling::default()).key(value).is_some() {
+            format!(", and {name}=timestamp cuts it to microseconds")
         } else {
             String::new()
         };
@@ -308,7 +315,7 @@ impl PartReader<'_> {
     }
 
     /// Returns whether a formula or `--select` names the column.
-    fn is_named(&self, column: &TableColumn) -> bool {
+    pub(super) fn is_named(&self, column: &TableColumn) -> bool {
         self.options.usage.words.iter().any(|word| same_name(word, &column.variable) || same_name(word, &column.name))
     }
 
@@ -353,49 +360,6 @@ impl PartReader<'_> {
         written?;
         (ready.part.place, ready.copy) = (PartLocation::Shared { path, version: None }, Some(copy));
         Ok(())
-    }
-
-    /// Adds a note for each column with a time zone in a columnar table, and warns where formulas ignore the zone or
-    /// truncate nanoseconds.
-    fn remark_on_times(&self, parts: &[ReadyPart], table: &mut Inferred) -> Result<(), DatasetError> {
-        let (words, types) = (&self.options.usage.words, self.options.types_text());
-        for time in StoredTime::all(&table.schema, words)? {
-            let (column, variable) = (&table.schema.columns[time.column], &time.variable);
-            if let Some(zone) = time.zone.as_ref()
-                && table.notes.len() < NOTES_MAX
-            {
-                table.notes.push(format!("column {variable:?} has the time zone {zone}"));
-            }
-            let is_nested = *variable != column.variable;
-            if !(is_nested || (self.is_named(column) && given_type(&types, &column.name).is_none())) {
-                continue;
-            }
-            let mut texts = Vec::from_iter(time.zone_warning(words));
-            let mut evaluated = words.difference(&self.options.usage.copied_words);
-            let is_cut = time.has_nanoseconds
-                && evaluated.any(|word| same_name(word, variable) || same_name(word, &column.name));
-            let cut = format!("column {variable:?} has nanoseconds, which formulas and keys cut to microseconds");
-            if time.has_nanoseconds && is_nested {
-                texts.push(format!("{cut}; to keep them, store it as a column of its own"));
-            } else if is_cut && !self.has_whole_microseconds(parts, table.schema.format, &column.name) {
-                texts.push(format!(
-                    "{cut}; --types {variable}=int keeps them, and {variable}=timestamp accepts the cut"
-                ));
-            }
-            table.warnings.extend(texts.into_iter().map(|text| TableWarning { column: None, text }));
-        }
-        Ok(())
-    }
-
-    /// Returns whether all timestamps in the column `name` are known to be whole microseconds, so that truncation loses
-    /// nothing.
-    fn has_whole_microseconds(&self, parts: &[ReadyPart], format: TableFormat, name: &str) -> bool {
-        let mut rows_left = SEARCHED_ROWS_MAX;
-        let mut search = |ready: &ReadyPart| {
-            has_whole_microseconds(format, self.storage.open(&ready.part, None)?.source()?, name, &mut rows_left)
-        };
-        // Treat a read error as `false` here; the job itself reports an unreadable file later.
-        parts.len() <= SEARCHED_FILES_MAX && parts.iter().all(|ready| search(ready).unwrap_or(false))
     }
 
     fn path_columns(
@@ -452,8 +416,8 @@ impl PartReader<'_> {
             let is_text = values.is_empty() && self.options.usage.wants_other_schema;
             let agreed = agreed.or(is_text.then_some(ColumnType::String));
             let restored = if given_type(&types, key).is_none() { agreed } else { None };
-            let restored = restored.map(|ty| PathColumn(TableColumn { ty, ..inferred.0.clone() }));
-            restored.filter(|column| values.iter().all(|text| column.value(Some(text)).is_ok())).unwrap_or(inferred)
+            let restored = restored.filter(|ty| values.iter().all(|text| holds(*ty, text)));
+            PathColumn(TableColumn { ty: restored.unwrap_or(inferred.0.ty), ..inferred.0 })
         };
         let mut columns: Vec<_> = keys.iter().chain(&self.options.file_column).enumerate().map(column).collect();
         if let Some(PathColumn(name_column)) = columns.get_mut(keys.len()) {
@@ -478,7 +442,8 @@ impl PartReader<'_> {
                     let is_replaced = |name: &String| self.options.usage.replaced_nulls.contains(name);
                     is_below(file, &column.0.name) && !is_replaced(&column.0.variable) && !is_replaced(&column.0.name)
                 };
-                if value != Scalar::Empty || is_null() {
+                // A position is known only once the files are open.
+                if (value != Scalar::Empty || is_null()) && !is_positional(&column.0.name) {
                     known.push((column.0.variable.clone(), value));
                 }
             }
@@ -525,6 +490,11 @@ impl PartReader<'_> {
             _ => Err(DatasetError::options(format!("--file-column: the table has a column {name:?} already"))),
         }
     }
+}
+
+/// Returns whether the partition value `text` can be read as `ty` without loss.
+fn holds(ty: ColumnType, text: &str) -> bool {
+    WrittenColumn::new(ty, Spelling::default()).holds(text)
 }
 
 /// Returns whether the file's path has a partition directory with this key, in any letter case.

@@ -23,6 +23,7 @@ mod sheet;
 mod sheet_archive;
 mod snapshot;
 mod statistics;
+mod times;
 mod versions;
 mod written;
 

@@ -388,6 +388,7 @@ impl<'a> PartReader<'a> {
         if let Some((types, known)) = &*self.latest.lock()
             && (known.schema.format, known.rows_seen, types) == (format, rows_seen, file.types())
             && known.null_floats() == null_floats
+            && known.int96_columns() == file.int96_columns()
         {
             return Ok(Arc::clone(known));
         }

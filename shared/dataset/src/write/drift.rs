@@ -141,9 +141,9 @@ struct PlannedRun {
 }
 
 impl PlannedRun {
-    fn new(spec: &JobSpec, limits: &FormulaLimits) -> Option<Self> {
+    fn new(spec: &JobSpec, partition_by: &[String], limits: &FormulaLimits) -> Option<Self> {
         let header = empty_results(&typed_program(spec, limits)?).ok()?;
-        Some(Self { schema: schema_of(&header).ok()?, columns: column_types(&header).ok()? })
+        Some(Self { schema: schema_of(&header).ok()?, columns: column_types(&header, partition_by).ok()? })
     }
 
     fn drift(&self, manifest: &Manifest, dir: &DatasetDir) -> Option<String> {
@@ -219,7 +219,7 @@ impl DatasetWriter {
         if self.is_on_worker || !(extends || has_partition_directories(root, keys)) {
             return (advisories, false);
         }
-        let planned = PlannedRun::new(&self.spec, &self.limits);
+        let planned = PlannedRun::new(&self.spec, keys, &self.limits);
         if let Some(planned) = &planned {
             advisories.extend(planned.directory_warnings(root, keys));
             if extends {
@@ -253,7 +253,8 @@ pub fn sink_advisories(
     let mut advisories = Vec::new();
     if (compares || has_partition_directories(&sink.folder, &sink.partition_by))
         && let Ok((job, _)) = with_placeholders(spec, limits)
-        && let Some(planned) = PlannedRun::new(&JobSpec { sort: Vec::new(), limit: None, ..job }, limits)
+        && let Some(planned) =
+            PlannedRun::new(&JobSpec { sort: Vec::new(), limit: None, ..job }, &sink.partition_by, limits)
     {
         advisories.extend(planned.directory_warnings(&sink.folder, &sink.partition_by));
         if compares

@@ -82,7 +82,7 @@ impl<'a> ForeignFormats<'a> {
         let columns = self.columns.get_or_init(|| {
             let DatasetWriter { spec, limits, .. } = self.writer;
             let inputs = if let JobKind::Map { schema, .. } = &spec.kind { &schema.columns[..] } else { &[] };
-            let outputs = output_types(typed_program(spec, limits).as_ref());
+            let outputs = output_types(typed_program(spec, limits).as_ref(), &[]);
             inputs
                 .iter()
                 .map(|column| &column.name)

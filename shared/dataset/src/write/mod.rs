@@ -266,9 +266,9 @@ impl OutputTarget {
 }
 
 /// Returns the formula type of each output column, if the job has a [`typed_program`].
-fn output_types(program: Option<&JobProgram>) -> BTreeMap<String, String> {
+fn output_types(program: Option<&JobProgram>, partition_by: &[String]) -> BTreeMap<String, String> {
     let header = program.and_then(|program| empty_results(program).ok());
-    header.and_then(|header| column_types(&header).ok()).unwrap_or_default()
+    header.and_then(|header| column_types(&header, partition_by).ok()).unwrap_or_default()
 }
 
 /// What the check of a run's directory has found. Only the `suspect` warnings are errors in strict mode.
@@ -419,7 +419,7 @@ impl DatasetWriter {
         if self.splitter.format == RowFormat::Parquet {
             let broken = |error: io::Error| DatasetError::data(error.to_string());
             header = read_header(&mut results).map_err(broken)?;
-            self.run.columns = column_types(&header).map_err(broken)?;
+            self.run.columns = column_types(&header, &self.splitter.partition_by).map_err(broken)?;
         } else {
             self.plan_columns();
         }
@@ -437,7 +437,7 @@ impl DatasetWriter {
     /// Returns the formula type of each output column of the [`typed_program`]. Groups that are written as text
     /// have types only for their partition columns, and readers infer the others.
     fn planned_types(&self, program: Option<&JobProgram>) -> BTreeMap<String, String> {
-        let mut types = output_types(program);
+        let mut types = output_types(program, &self.splitter.partition_by);
         if self.spec.reduces() && self.spec.format != RowFormat::Parquet {
             types.retain(|name, _| self.is_partition(name));
         }

@@ -4,19 +4,19 @@
 
 use super::partitions::{PartitionRows, scatter};
 use super::text_file::TextFile;
-use arrow_schema::{DataType, SchemaRef};
+use arrow_schema::{DataType, FieldRef, SchemaRef};
 use bytes::{Buf, Bytes};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use percent_encoding::percent_encode_byte;
 use quipu_calc::render::ParquetJoiner;
 use quipu_calc::render::record::csv_line;
 use quipu_calc::table::columnar::{Codec, default_type};
-use quipu_calc::table::standard_json;
+use quipu_calc::table::{displaced, standard_json, variable_of};
 use quipu_rows::tasks::{OrderedTasks, map_in_order};
 use quipu_spec::dataset::NO_VALUE;
-use quipu_spec::job::RowFormat;
+use quipu_spec::job::{ColumnType, RowFormat};
 use serde_json::value::RawValue;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, IoSlice, Read};
 
 /// Buffered rows are written to files once they reach this many bytes.
@@ -193,15 +193,28 @@ impl Splitter {
                     names.join(", ")
                 )
             };
-            names.iter().position(|name| name == wanted).ok_or_else(|| io::Error::other(unknown()))
+            let trimmed = || names.iter().position(|name| name.trim() == wanted);
+            names.iter().position(|name| name == wanted).or_else(trimmed).ok_or_else(|| io::Error::other(unknown()))
         };
         let keys = self.partition_by.iter().map(index).collect::<io::Result<Vec<_>>>()?;
         let others: Vec<usize> = (0..names.len()).filter(|index| !keys.contains(index)).collect();
         if others.is_empty() {
-            Err(io::Error::other("--partition-by leaves no column for the files"))
-        } else {
-            Ok((keys, others))
+            return Err(io::Error::other("--partition-by leaves no column for the files"));
         }
+        self.check_other_names(others.iter().map(|index| names[*index]))?;
+        Ok((keys, others))
+    }
+
+    /// Fails if readers could not tell a partition column from another one, or from one of the `other` columns.
+    fn check_other_names<'n>(&'n self, other: impl Iterator<Item = &'n str>) -> io::Result<()> {
+        let keys = BTreeSet::from_iter(self.partition_by.iter().map(String::as_str));
+        let headers = Vec::from_iter(other.chain(keys.iter().copied()).map(str::to_owned));
+        let Some(key) = displaced(&headers, keys.len()) else { return Ok(()) };
+        Err(io::Error::other(format!(
+            "--partition-by: column {key:?} could not be read back, because formulas call another column {} too; \
+             --rename or --drop one of them",
+            variable_of(key)
+        )))
     }
 
     fn split_csv(&self, results: impl BufRead, sink: SegmentSink<'_>) -> io::Result<()> {
@@ -215,6 +228,12 @@ impl Splitter {
         let next = |held: &mut HeldRows<u8>| {
             let is_row = reader.read_byte_record(&mut record)?;
             if is_row {
+                if let Some(key) = keys.iter().find(|key| str::from_utf8(&record[**key]).is_err()) {
+                    return Err(io::Error::other(format!(
+                        "--partition-by: a value of column {:?} is not UTF-8; give the table's --encoding",
+                        &names[*key]
+                    )));
+                }
                 let (dirs, line) = (self.dirs(keys.iter().map(|key| &record[*key])), line(&record, &others));
                 held.add(dirs, line.iter().copied(), 1, line.len());
             }
@@ -234,6 +253,10 @@ impl Splitter {
             let json = (!seen.is_empty()).then(|| standard_json(&line));
             let object: Option<BTreeMap<String, &RawValue>> =
                 json.as_deref().map(serde_json::from_slice).transpose()?;
+            if let (Some(object), false) = (&object, has_rows) {
+                let others = object.keys().filter(|name| !self.partition_by.contains(name));
+                self.check_other_names(others.map(String::as_str))?;
+            }
             let values = self.partition_by.iter().zip(&mut seen).map(|(name, seen)| {
                 let value = object.as_ref().and_then(|object| object.get(name));
                 *seen |= value.is_some();
@@ -360,12 +383,19 @@ pub(super) fn type_name(ty: &DataType) -> String {
     }
 }
 
-/// Maps each column of Parquet results to its formula type, spelled as in `--types`.
-pub(super) fn column_types(mut results: &[u8]) -> io::Result<BTreeMap<String, String>> {
+/// Maps each column of Parquet results to its formula type, spelled as in `--types`. A partition column of
+/// decimals that formulas read as floats is a string instead, because rounding would make different partitions equal.
+pub(super) fn column_types(mut results: &[u8], partition_by: &[String]) -> io::Result<BTreeMap<String, String>> {
     let Some(header) = next_group(&mut results)? else { return Ok(BTreeMap::new()) };
     let schema = ParquetRecordBatchReaderBuilder::try_new(header)?.schema().clone();
     let typed = schema.fields().iter().filter(|field| !field.data_type().is_null());
-    Ok(typed.filter_map(|field| Some((field.name().clone(), default_type(field.data_type())?.name().into()))).collect())
+    let named = |field: &FieldRef| {
+        let (name, ty) = (field.name(), default_type(field.data_type())?);
+        let is_rounded = ty == ColumnType::Float && field.data_type().is_decimal();
+        let ty = if is_rounded && partition_by.contains(name) { ColumnType::String } else { ty };
+        Some((name.clone(), ty.name().into()))
+    };
+    Ok(typed.filter_map(named).collect())
 }
 
 /// Reads the first part of Parquet results, a header without rows, and returns it with its length prefix.

@@ -49,6 +49,8 @@ struct United<'p> {
     caveat: Option<String>,
     /// The first file that stores the column as 32-bit floats.
     float32_in: Option<&'p str>,
+    /// Whether every file that has values in the column has ints.
+    has_only_ints: bool,
 }
 
 impl<'p> United<'p> {
@@ -65,6 +67,7 @@ impl<'p> United<'p> {
             conflict: None,
             caveat: None,
             float32_in,
+            has_only_ints: column.ty == ColumnType::Int,
         }
     }
 
@@ -93,6 +96,7 @@ impl<'p> United<'p> {
             return;
         };
         self.float32_in = self.float32_in.or(other.float32_in);
+        self.has_only_ints &= other.has_only_ints;
         let (name, given) = (self.name, names::given_type(types, self.name));
         let differ = |verb: &str, one: &dyn ToString, two: &dyn ToString| {
             format!("column {name:?} {verb} {} in {first} and {} in {second}", one.to_string(), two.to_string())
@@ -233,11 +237,17 @@ fn joined_columns<'p>(
             let typed_by = (!is_untyped && part.empty.binary_search(&position).is_err()).then_some(name);
             let moments = part.moments.get(position).copied().flatten();
             let column = United::new(&part.schema.columns[position], key.0, typed_by, stored);
-            let column = United { moments, parts: with_rows, ..column };
+            let has_only_ints = column.has_only_ints || lacks_values;
+            let column = United { moments, parts: with_rows, has_only_ints, ..column };
             match columns.get_mut(united) {
                 Some(known) => known.join(column, types),
                 None => columns.push(column),
             }
+        }
+    }
+    for column in columns.iter_mut().filter(|column| column.ty == ColumnType::Float && column.has_only_ints) {
+        if let Some(caveat) = &mut column.caveat {
+            caveat.push_str(&format!(", and {}=int keeps the ints, because the floats are all null", column.name));
         }
     }
     Ok(columns)
@@ -322,8 +332,12 @@ fn unite_types(
         TableColumn { needs_offset, ..TableColumn::new(merged.name, variable, merged.ty) }
     };
     let columns: Vec<TableColumn> = united.iter().zip(names::variables(&headers)).map(column).collect();
-    if let Some((own, _)) = path_columns.iter().zip(&columns[file_columns..]).find(|(own, united)| own.0 != **united) {
-        return Err(TableError::Parts(format!("formulas would call two columns {}", own.0.variable)));
+    if let Some(name) = names::displaced(&headers, path_columns.len()) {
+        let variable = names::variable_of(name);
+        return Err(TableError::Parts(format!(
+            "formulas would call two columns {variable}, of which {name:?} comes from the files' paths; \
+             --no-partitions takes no column from directories"
+        )));
     }
     let mut notes = united_notes(parts);
     for (merged, column) in united.iter().zip(&columns) {

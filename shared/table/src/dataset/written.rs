@@ -28,6 +28,15 @@ pub fn written_delimiter(head: &[u8], is_whole: bool, columns: &BTreeMap<String,
     candidates().find(fits).unwrap_or_else(|| delimiter_of(head, is_whole, None))
 }
 
+/// Returns the digits of a timestamp below a microsecond, without trailing zeros, if it has any.
+fn finer_digits(text: &str) -> Option<&str> {
+    const MICROSECOND_DIGITS: usize = 6;
+    text.split(['.', ',']).skip(1).find_map(|rest| {
+        let fraction = rest.split(|sign: char| !sign.is_ascii_digit()).next()?;
+        Some(fraction.get(MICROSECOND_DIGITS..)?.trim_end_matches('0')).filter(|digits| !digits.is_empty())
+    })
+}
+
 /// The type and the spelling with which a column was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WrittenColumn {
@@ -75,6 +84,11 @@ impl WrittenColumn {
         scalar_of(&TableColumn { spelling: self.spelling, ..TableColumn::new("", "", self.ty) }, Some(text)).ok()
     }
 
+    /// Returns whether the cell is valid, and is not a timestamp that would be cut to microseconds.
+    pub fn holds(self, text: &str) -> bool {
+        self.value(text).is_some() && (self.ty != ColumnType::Timestamp || finer_digits(text).is_none())
+    }
+
     /// Returns a cell as a computed value is written, or `None` if it is not valid.
     pub fn plain_text(self, text: &str) -> Option<String> {
         let mut plain = Vec::new();
@@ -95,7 +109,10 @@ impl WrittenColumn {
                 number.to_string().trim_end_matches('0').trim_end_matches('.').to_owned()
             }
             Scalar::Date(days) => (days * MICROSECONDS_PER_DAY).to_string(),
-            Scalar::Timestamp(microseconds) => microseconds.to_string(),
+            Scalar::Timestamp(microseconds) => match finer_digits(text) {
+                Some(digits) => format!("{microseconds}+.{digits}"),
+                None => microseconds.to_string(),
+            },
             _ => self.plain_text(text)?,
         })
     }

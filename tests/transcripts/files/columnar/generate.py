@@ -55,6 +55,9 @@ def times() -> None:
     write("zone.parquet", {name: pa.array([evening], pa.timestamp("us", zone)) for name, zone in zones.items()})
     nanos = pa.timestamp("ns")
     whole = pa.array([1700000000000001000], nanos)
+    close = {"t": pa.array([1700000000000000001, None, 1700000000000000002], nanos), "whole": pa.repeat(whole[0], 3)}
+    for name, options in [("dictionary", {}), ("plain", {"use_dictionary": False})]:
+        write(f"int96-nanos-{name}.parquet", close, use_deprecated_int96_timestamps=True, store_schema=False, **options)
     write("nanos.parquet", {"t": pa.array([1700000000000000100], nanos), "whole": whole})
     write("nanos-rates.parquet", {"at": pa.array([1699999999000000000, 1700000000000000500], nanos), "p": [10, 20]})
     keys = {"t": (0, nanos), "d": (10**40, pa.decimal256(50, 0)), "u": (2**63, pa.uint64())}
