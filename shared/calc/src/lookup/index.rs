@@ -2,7 +2,7 @@
 //! list of rows.
 
 use super::key_map::KeyMap;
-use super::keys::{is_null, shown, value, write_alias, write_key};
+use super::keys::{append_key, is_null, shown, value, write_alias, write_key};
 use super::table::{read_table, unreadable};
 use super::{GROUP_KEY, JoinColumns, check_size};
 use crate::error::{CompileError, RunError, StepError};
@@ -22,6 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+/// Keys are searched in batches of this size, whose entries stay in the processor's cache.
+const BATCH_KEY_BYTES: usize = 4096;
 /// The bytes of memory that are charged for each row of an as-of or range lookup.
 const ORDERED_ROW_BYTES: u64 = 64;
 /// The bytes of memory that are charged for each key's row list in an as-of or range lookup.
@@ -267,35 +269,61 @@ impl LookupIndex {
     /// Returns the rows without a match, which become null.
     pub(crate) fn find(&self, block: &Block, compared: &[usize], found: &mut Values) -> Vec<usize> {
         let (keys, at) = self.split(compared);
-        let (mut key, mut last_key, mut last) = (Vec::new(), Vec::new(), None);
-        let mut by_bytes = |row: usize| {
+        let (only, nulls) = match keys {
+            [key] => (Some(&block.columns[*key]), block.nulls[*key].as_deref()),
+            _ => (None, None),
+        };
+        let is_null = |row: usize| nulls.is_some_and(|nulls| nulls[row]);
+        let mut key = Vec::new();
+        let mut single = |row: usize| {
             write_key(&mut key, block, keys, row);
-            // Reuse the previous row's match if the key is the same. This is common: inputs are often sorted by the
-            // key, and a lookup of a total has an empty key in every row.
-            if last.is_none() || key != last_key {
-                last = self.by_key.get(&key);
-                std::mem::swap(&mut key, &mut last_key);
-            }
-            last
+            self.by_key.get(&key)
         };
-        let only = match keys {
-            [key] if block.nulls[*key].is_none() => Some(&block.columns[*key]),
-            _ => None,
+        let as_of = self.sorted.as_ref().zip(at);
+        let row_of = |own: Option<usize>, row: usize| match (own?, as_of) {
+            (list, Some((sorted, at))) if list != AMBIGUOUS => self.find_as_of(&sorted[list], &value(block, at, row)),
+            (own, _) => Some(own),
         };
-        match (only, &self.by_key, self.sorted.as_ref().zip(at)) {
-            (_, _, Some((sorted, at))) => find_each(found, |row| match by_bytes(row)? {
-                AMBIGUOUS => Some(AMBIGUOUS),
-                list => self.find_as_of(&sorted[list], &value(block, at, row)),
-            }),
-            (Some(Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints)), KeyMap::Dense(map), _) => {
-                find_each(found, |row| map.get(ints[row]))
+        match (only, &self.by_key) {
+            _ if keys.is_empty() => {
+                let own = single(0);
+                find_each(found, |row| row_of(own, row))
             }
-            (Some(Column::String(Texts::Coded { dictionary, codes })), ..) if dictionary.len() < block.len => {
-                let mut entry_matches = vec![None; dictionary.len()];
-                find_each(found, |row| *entry_matches[codes[row] as usize].get_or_insert_with(|| by_bytes(row)))
+            // A dense map has neither null keys nor lists.
+            (Some(Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints)), KeyMap::Dense(map)) => match nulls
+            {
+                None => find_each(found, |row| map.get(ints[row])),
+                Some(nulls) => find_each(found, |row| map.get(ints[row]).filter(|_| !nulls[row])),
+            },
+            (Some(Column::String(Texts::Coded { dictionary, codes })), _) if dictionary.len() < block.len => {
+                // The last entry is that of null.
+                let mut values = vec![None; dictionary.len() + 1];
+                find_each(found, |row| {
+                    let entry = if is_null(row) { dictionary.len() } else { codes[row] as usize };
+                    row_of(*values[entry].get_or_insert_with(|| single(row)), row)
+                })
             }
-            _ => find_each(found, by_bytes),
+            _ => {
+                let mut values = self.values_of_keys(block, keys, &found.states).into_iter();
+                find_each(found, |row| row_of(values.next()?.map(|value| value as usize), row))
+            }
         }
+    }
+
+    /// Returns the value in `by_key` for each valid row of `block`.
+    fn values_of_keys(&self, block: &Block, keys: &[usize], states: &[RowState]) -> Vec<Option<u32>> {
+        let (mut values, mut bytes, mut bounds) = (Vec::with_capacity(states.len()), Vec::new(), vec![0]);
+        for row in (0..states.len()).filter(|row| states[*row] == RowState::Valid) {
+            append_key(&mut bytes, block, keys, row);
+            bounds.push(bytes.len());
+            if bytes.len() >= BATCH_KEY_BYTES {
+                self.by_key.get_all(&bytes, &bounds, &mut values);
+                bytes.clear();
+                bounds.truncate(1);
+            }
+        }
+        self.by_key.get_all(&bytes, &bounds, &mut values);
+        values
     }
 
     fn find_as_of(&self, rows: &[(Scalar, usize)], at: &Scalar) -> Option<usize> {

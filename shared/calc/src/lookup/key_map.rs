@@ -4,6 +4,7 @@ use super::keys::whole_number;
 use foldhash::quality::RandomState;
 use hashbrown::HashTable;
 use quipu_kernel::columns::bounds;
+use quipu_kernel::prefetch::prefetch_line;
 use quipu_spec::block::Column;
 use std::hash::BuildHasher;
 
@@ -95,6 +96,27 @@ impl KeyMap {
         }
     }
 
+    /// Appends the result of [`Self::get`] for each key to `values`. The keys are the parts of `bytes` between
+    /// consecutive `bounds`.
+    ///
+    /// Each step is a loop of its own, so that the cache misses of its keys overlap.
+    pub(super) fn get_all(&self, bytes: &[u8], bounds: &[usize], values: &mut Vec<Option<u32>>) {
+        let keys = bounds.windows(2).map(|ends| &bytes[ends[0]..ends[1]]);
+        let exact = |key| self.get(key).map(|value| value as u32);
+        let Self::Hashed(HashedKeys { hasher, entries, bytes: stored }) = self else {
+            return values.extend(keys.map(exact));
+        };
+        let hashes = Vec::from_iter(keys.clone().map(|key| hasher.hash_one(key)));
+        let candidates = Vec::from_iter(hashes.iter().map(|hash| entries.find(*hash, |_| true)));
+        for entry in candidates.iter().flatten() {
+            prefetch_line(stored.as_ptr().wrapping_add(entry.start).addr());
+        }
+        values.extend(keys.zip(candidates).map(|(key, candidate)| {
+            let entry = candidate?;
+            if entry.key(stored) == key { Some(entry.value) } else { exact(key) }
+        }));
+    }
+
     pub(super) fn memory_bytes(&self) -> u64 {
         (match self {
             // A hash table needs 1.5 times its new size while it grows.
@@ -169,6 +191,24 @@ impl DenseKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn batch_finds_present_keys_behind_colliding_ones() {
+        let (mut map, mut bytes, mut bounds) = (KeyMap::default(), Vec::new(), vec![0]);
+        for number in 0..30_000 {
+            let key = number.to_string().repeat(1 + number % 5);
+            if number % 3 > 0 {
+                map.insert(key.as_bytes(), number);
+            }
+            bytes.extend(key.bytes());
+            bounds.push(bytes.len());
+        }
+        let mut values = Vec::new();
+        map.get_all(&bytes, &bounds, &mut values);
+        let expected = bounds.windows(2).map(|ends| map.get(&bytes[ends[0]..ends[1]]).map(|value| value as u32));
+        assert_eq!(values, Vec::from_iter(expected));
+        assert!(values.iter().flatten().count() >= 20_000 && values.contains(&None));
+    }
 
     #[test]
     fn dense_map_accepts_any_key_order() {

@@ -136,6 +136,12 @@ pub(super) fn write_alias(
 /// and NaN equals NaN.
 pub(super) fn write_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], row: usize) {
     key.clear();
+    append_key(key, block, columns, row);
+}
+
+/// Like [`write_key`], but keeps the bytes in `key`.
+#[inline(always)]
+pub(super) fn append_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], row: usize) {
     for column in columns {
         match &block.columns[*column] {
             _ if is_null(block, *column, row) => key.push(KeyTag::Null as u8),
@@ -153,11 +159,13 @@ pub(super) fn whole_number(key: &[u8]) -> Option<i64> {
     Some(i64::from_le_bytes(key.strip_prefix(&[KeyTag::Whole as u8])?.try_into().ok()?))
 }
 
+#[inline(always)]
 fn write(key: &mut Vec<u8>, tag: KeyTag, bytes: &[u8]) {
     key.push(tag as u8);
     key.extend_from_slice(bytes);
 }
 
+#[inline(always)]
 fn write_text(key: &mut Vec<u8>, text: &str) {
     write(key, KeyTag::Text, text.as_bytes());
     // Terminate with a byte that never occurs in UTF-8.
