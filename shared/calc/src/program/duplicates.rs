@@ -24,9 +24,9 @@ use quipu_spec::job::{JobKind, OnError};
 use quipu_table::render::{OutputCell, OutputColumns, column_of_array};
 use std::borrow::Cow;
 
-/// From this many rows on, a shard stops searching as soon as it has kept more than three quarters of its rows.
+/// From this many rows on, a shard stops searching as soon as it drops too few of them.
 const TRIAL_ROWS: usize = 8 * BLOCK_ROWS as usize;
-/// A shard also stops searching at this number or this total size of distinct keys.
+/// At this number or this total size of distinct keys, a shard forgets them and starts again.
 const KEYS_MAX: usize = 100_000;
 const KEY_BYTES_MAX: usize = 4 << 20;
 
@@ -93,10 +93,16 @@ impl<'a> DuplicateSearch<'a> {
         })
     }
 
+    /// Returns how much of the limits on keys is used; 1 or more if one is reached.
+    fn fullness(&self) -> f64 {
+        (self.keys.count() as f64 / KEYS_MAX as f64).max(self.keys.key_bytes() as f64 / KEY_BYTES_MAX as f64)
+    }
+
+    /// Returns whether a quarter of the rows is expected to be dropped by the time that the limits on keys are reached.
+    /// With keys in random order, that share grows in proportion to the known keys.
     pub(super) fn is_worthwhile(&self) -> bool {
-        self.keys.count() < KEYS_MAX
-            && self.keys.key_bytes() < KEY_BYTES_MAX
-            && (self.rows_seen < TRIAL_ROWS || self.rows_kept <= self.rows_seen / 4 * 3)
+        let (fullness, dropped) = (self.fullness().min(1.0), self.rows_seen - self.rows_kept);
+        (self.rows_seen < TRIAL_ROWS && fullness < 1.0) || 4.0 * dropped as f64 >= self.rows_seen as f64 * fullness
     }
 
     /// Returns the rows of a block that may be the first of their key, or `None` for all rows. The block holds the
@@ -110,6 +116,9 @@ impl<'a> DuplicateSearch<'a> {
         // Keep all rows if a value does not fit its output column, so that writing the block still fails the job.
         if block.len == 0 || !self.output.accepts(values) {
             return Ok(None);
+        }
+        if self.fullness() >= 1.0 {
+            (self.keys, self.lowest, self.rows_seen, self.rows_kept) = Default::default();
         }
         let mut stored = |column: usize| stored_array(rows, self.output.input_of(column), offsets);
         let mut columns = Vec::new();

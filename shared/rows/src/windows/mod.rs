@@ -10,6 +10,7 @@
 mod aggregate;
 mod arguments;
 mod coded;
+mod gather;
 mod groups;
 mod held;
 mod kernels;

@@ -1,6 +1,7 @@
 //! Arguments or values of window functions with their row numbers, which take no memory if they are consecutive.
 
 use super::aggregate::{append_states, values_of};
+use super::gather::gather;
 use crate::sort::{bytes_of, estimated_bytes};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int64Type};
@@ -128,7 +129,7 @@ impl NumberedRows {
             (None, ..) => Ok(Arc::new(Int64Array::new(numbers.clone(), None)) as ArrayRef),
             (Some(index), None, None) => Ok(Arc::clone(&self.columns[index])),
             (Some(index), None, Some(codes)) => take(&self.columns[index], codes, None),
-            (Some(index), Some(rows), _) => take(&self.columns[index], rows, None),
+            (Some(index), Some(rows), _) => gather(&self.columns[index], rows),
         };
         let arrays = columns.iter().map(column).collect::<Result<_, _>>()?;
         RecordBatch::try_new(Arc::new(self.types.project(columns)?), arrays)

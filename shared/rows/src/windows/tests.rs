@@ -341,15 +341,22 @@ fn every_tier_omits_the_same_duplicates_from_the_arguments_of_unique() {
 }
 
 #[test]
-fn shard_stops_omitting_duplicates_at_the_limits_on_keys() {
-    // Each key has two rows, so a block adds 2,048 keys. Block 49 exceeds 100,000 keys, and block 3 exceeds 4 MiB.
+fn shard_omits_duplicates_beyond_the_limits_on_keys_while_that_pays() {
+    // Two rows per key add 2,048 keys to a block. Block 49 exceeds 100,000 keys, and block 3 exceeds 4 MiB.
     let long = format!(r#""{}" + str(i - i % 2)"#, "x".repeat(800));
-    for (key, searched_blocks) in [("i - i % 2".to_owned(), 49), (long, 3)] {
-        let rows = (searched_blocks + 1) * BLOCK_ROWS;
-        let spec = JobSpec { unique: Some(vec![key]), on_error: OnError::Fail, ..sweep("i", rows as i64, None) };
+    let rows = |blocks: u64| blocks * BLOCK_ROWS;
+    for (key, seen, expected) in [
+        ("i - i % 2".to_owned(), rows(51), rows(51) / 2),
+        (long, rows(7), rows(7) / 2),
+        // The key of the first row is forgotten, and so kept again.
+        (format!("if(i == {}, 0, i - i % 2)", rows(50)), rows(51), rows(51) / 2 + 1),
+        // The search ends after its trial, before the duplicates begin.
+        (format!("min(i, {})", rows(9)), rows(11), rows(11)),
+    ] {
+        let spec = JobSpec { unique: Some(vec![key]), on_error: OnError::Fail, ..sweep("i", seen as i64, None) };
         let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
-        let kept = argument_rows(&arguments_of(&program.window_passes()[0], 0..rows, &ProgramInput::Generated));
-        assert_eq!(kept as u64, searched_blocks * BLOCK_ROWS / 2 + BLOCK_ROWS);
+        let kept = argument_rows(&arguments_of(&program.window_passes()[0], 0..seen, &ProgramInput::Generated));
+        assert_eq!(kept as u64, expected);
     }
 }
 
