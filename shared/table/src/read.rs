@@ -4,7 +4,7 @@ mod cells;
 mod json;
 mod json_scan;
 
-pub(super) use cells::scalar_of;
+pub(super) use cells::{is_valid_cell, scalar_of};
 
 use super::csv_record::FieldBatch;
 use super::{CsvCursor, Field, RECORD_BYTES_MAX, TableError, check_delimiter, shorten};

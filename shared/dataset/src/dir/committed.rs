@@ -34,10 +34,10 @@ impl WrittenTypes {
         ColumnType::named(self.by_run.get(run_of(path)?)?.0.columns.get(column)?)
     }
 
-    /// Returns whether all runs recorded the same type for `column`, or all recorded none.
+    /// Returns whether the runs that recorded a type for `column` all recorded the same.
     pub(crate) fn agree_on(&self, column: &str) -> bool {
-        let mut types = self.by_run.values().map(|(run, _)| run.columns.get(column));
-        types.next().is_some_and(|first| types.all(|other| other == first))
+        let mut types = self.by_run.values().filter_map(|(run, _)| run.columns.get(column));
+        !self.is_empty() && types.next().is_none_or(|first| types.all(|other| other == first))
     }
 
     /// Like [`Self::get`], with the column's spelling.

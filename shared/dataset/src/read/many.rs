@@ -416,7 +416,14 @@ impl PartReader<'_> {
             let is_text = values.is_empty() && self.options.usage.wants_other_schema;
             let agreed = agreed.or(is_text.then_some(ColumnType::String));
             let restored = if given_type(&types, key).is_none() { agreed } else { None };
-            let restored = restored.filter(|ty| values.iter().all(|text| holds(*ty, text)));
+            let is_rounded = |ty: ColumnType, (file, own): &Valued| {
+                let value = |ty| WrittenColumn::new(ty, Spelling::default()).key(own[index].as_deref()?);
+                written.get(&file.name, key).is_some_and(|recorded| recorded != ty && value(recorded) != value(ty))
+            };
+            let restored = restored.filter(|ty| {
+                values.iter().all(|text| holds(*ty, text))
+                    && !(*ty == ColumnType::Float && valued.iter().any(|file| is_rounded(*ty, file)))
+            });
             PathColumn(TableColumn { ty: restored.unwrap_or(inferred.0.ty), ..inferred.0 })
         };
         let mut columns: Vec<_> = keys.iter().chain(&self.options.file_column).enumerate().map(column).collect();

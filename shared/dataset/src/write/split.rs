@@ -383,8 +383,9 @@ pub(super) fn type_name(ty: &DataType) -> String {
     }
 }
 
-/// Maps each column of Parquet results to its formula type, spelled as in `--types`. A partition column of
-/// decimals that formulas read as floats is a string instead, because rounding would make different partitions equal.
+/// Maps each column of Parquet results to its formula type, spelled as in `--types`. Two kinds of partition
+/// columns are strings instead: decimals that formulas read as floats, because rounding would make different partitions
+/// equal, and times of day, which formulas read as ints.
 pub(super) fn column_types(mut results: &[u8], partition_by: &[String]) -> io::Result<BTreeMap<String, String>> {
     let Some(header) = next_group(&mut results)? else { return Ok(BTreeMap::new()) };
     let schema = ParquetRecordBatchReaderBuilder::try_new(header)?.schema().clone();
@@ -392,7 +393,8 @@ pub(super) fn column_types(mut results: &[u8], partition_by: &[String]) -> io::R
     let named = |field: &FieldRef| {
         let (name, ty) = (field.name(), default_type(field.data_type())?);
         let is_rounded = ty == ColumnType::Float && field.data_type().is_decimal();
-        let ty = if is_rounded && partition_by.contains(name) { ColumnType::String } else { ty };
+        let is_time = matches!(field.data_type(), DataType::Time32(_) | DataType::Time64(_));
+        let ty = if (is_rounded || is_time) && partition_by.contains(name) { ColumnType::String } else { ty };
         Some((name.clone(), ty.name().into()))
     };
     Ok(typed.filter_map(named).collect())

@@ -1,5 +1,5 @@
-//! Refuses to append CSV or NDJSON if a column's new type and its existing type have no common type that readers can
-//! use.
+//! Checks the column types that a run of CSV or NDJSON records. An append is refused if a column's new type and its
+//! existing type have no common type that readers can use.
 //!
 //! The manifest records each run's column types. A column without values is compatible with any type, but only the
 //! files show whether a column is empty, so they are read if the recorded types conflict.
@@ -11,12 +11,30 @@ use crate::error::DatasetError;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::common_text_type;
 use quipu_calc::table::{INFER_ROWS_MAX, InferOptions, read_sample};
-use quipu_spec::job::ColumnType;
+use quipu_spec::job::{ColumnType, JobKind, RowFormat, TableColumn};
 
 /// The maximum number of a run's files that are sampled to find out whether a column has any value.
 const FILES_READ_MAX: usize = 8;
 
 impl DatasetWriter {
+    /// Records a partition column of `run` as a string if one of its values does not fit the type that was inferred for
+    /// the table. Text output copies such a cell, and `007` would otherwise be taken for the partition `7`.
+    pub(super) fn correct_partition_types(&self, run: &mut DatasetRun) {
+        let JobKind::Map { schema, .. } = &self.spec.kind else { return };
+        if schema.format.is_columnar() || self.splitter.format == RowFormat::Parquet {
+            return;
+        }
+        for (level, name) in self.splitter.partition_by.iter().enumerate() {
+            let is_declared = |own: &TableColumn| own.is_declared && same_name(&own.name, self.spec.old_name(name));
+            if let Some(column) = run.column(name).filter(|_| !schema.columns.iter().any(is_declared))
+                && !run.partition_texts(level, name).iter().all(|text| column.fits_cell(text))
+            {
+                run.columns.insert(name.clone(), ColumnType::String.name().into());
+                run.spellings.remove(name);
+            }
+        }
+    }
+
     /// Fails if a column of the last run in `manifest` has values whose type is incompatible with every earlier run.
     pub(super) fn check_text_types(&self, manifest: &Manifest, options: InferOptions) -> Result<(), DatasetError> {
         let Some((own, earlier)) = manifest.runs.split_last() else { return Ok(()) };

@@ -128,6 +128,15 @@ impl<'p> United<'p> {
             self.ty = self.moments.map_or(ColumnType::String, MomentKind::column_type);
             return;
         }
+        if let (None, (ColumnType::Decimal(_), ColumnType::Float) | (ColumnType::Float, ColumnType::Decimal(_))) =
+            (given, (self.ty, other.ty))
+        {
+            let cause = differ("is", &self.ty.name(), &other.ty.name());
+            self.caveat.get_or_insert(format!(
+                "{cause}, so it is read as float, which rounds numbers of more than 15 digits; --types {name}=float \
+                 confirms that, and {name}=decimal keeps the digits"
+            ));
+        }
         self.ty = common_text_type(self.ty, other.ty).or(given).unwrap_or_else(|| {
             let cause = differ("is", &self.ty.name(), &other.ty.name());
             self.conflict.get_or_insert(format!("{cause}; --types {name}=string reads both"));

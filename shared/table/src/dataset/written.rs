@@ -2,7 +2,7 @@
 
 use crate::infer::{csv_headers, needed_order, spelling_for};
 use crate::layout::DELIMITERS;
-use crate::read::scalar_of;
+use crate::read::{is_valid_cell, scalar_of};
 use crate::render::write_plain;
 use crate::{CsvCursor, delimiter_of};
 use quipu_spec::calendar::MICROSECONDS_PER_DAY;
@@ -80,8 +80,17 @@ impl WrittenColumn {
         has_numbers && has_dates
     }
 
+    fn table_column(self) -> TableColumn {
+        TableColumn { spelling: self.spelling, ..TableColumn::new("", "", self.ty) }
+    }
+
     fn value(self, text: &str) -> Option<Scalar> {
-        scalar_of(&TableColumn { spelling: self.spelling, ..TableColumn::new("", "", self.ty) }, Some(text)).ok()
+        scalar_of(&self.table_column(), Some(text)).ok()
+    }
+
+    /// Returns whether `text` fits the type as a cell of a file. A directory's name may also be an int such as `03`.
+    pub fn fits_cell(self, text: &str) -> bool {
+        is_valid_cell(&self.table_column(), text)
     }
 
     /// Returns whether the cell is valid, and is not a timestamp that would be cut to microseconds.

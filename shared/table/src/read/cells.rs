@@ -103,6 +103,11 @@ pub(crate) fn scalar_of(column: &TableColumn, text: Option<&str>) -> Result<Scal
     Ok(if is_null { Scalar::Empty } else { values.get(0) })
 }
 
+/// Returns whether `text` is a valid cell of `column`. Unlike [`scalar_of`], it refuses an int with leading zeros.
+pub(crate) fn is_valid_cell(column: &TableColumn, text: &str) -> bool {
+    set_text(&mut Column::from_type(column.ty), column, text.as_bytes(), STRING_CELL_BYTES_MAX).is_ok()
+}
+
 /// Parses a JSON value from its text, and appends it to `values`. Returns whether the value is null. The text of
 /// a missing value is empty.
 pub(super) fn set_json(values: &mut Column, wanted: &WantedColumn, json: &[u8]) -> Result<bool, RowFault> {
