@@ -273,7 +273,7 @@ impl Engine {
             self.evaluator.charge_texts(self.registers.wide.charged_bytes());
         }
         if let (Some(typed), Some(program)) = (typed.nulls(), plan.nulls()) {
-            self.mark_nulls(typed, program, block, values);
+            self.mark_nulls(plan, typed, program, block, values);
         }
         mixed::narrow(values);
         (!self.registers.wide.is_incomplete).then_some(tier)
@@ -356,13 +356,40 @@ impl Engine {
     }
 
     /// Runs the program that computes where the formula's result is null, and sets the state of those rows to `Null`.
-    fn mark_nulls(&mut self, typed: &TypedFormula, program: &Interpreted, block: &Block, values: &mut Values) {
+    fn mark_nulls(
+        &mut self,
+        plan: &Plan,
+        typed: &TypedFormula,
+        program: &Interpreted,
+        block: &Block,
+        values: &mut Values,
+    ) {
         let has_nulls = |input: &Input| input.nulls && matches!(block.nulls.get(input.column), Some(Some(_)));
         if !typed.makes_nulls() && !typed.inputs().iter().any(has_nulls) {
             return;
         }
-        self.widened.fill(typed, block);
         self.wide.resize(block.len, 0);
+        if !self.find_scaled_nulls(plan, block) {
+            self.find_nulls(typed, program, block);
+        }
+        for (state, null) in values.states.iter_mut().zip(&self.wide) {
+            *state =
+                std::hint::select_unpredictable((*null != 0) & (*state == RowState::Valid), RowState::Null, *state);
+        }
+    }
+
+    /// Like [`Self::find_nulls`], with decimals as scaled ints. Returns false if the block needs 128-bit decimals.
+    fn find_scaled_nulls(&mut self, plan: &Plan, block: &Block) -> bool {
+        let is_usable = |(typed, _): &&(_, _)| self.scaled_misses < SCALED_MISSES_MAX && fits(plan, typed, block);
+        let Some((typed, program)) = plan.scaled_nulls().filter(is_usable) else { return false };
+        self.widened.fill(typed, block);
+        let inputs = self.widened.inputs(typed, block);
+        !program.run(&mut self.registers, &inputs, ResultSlots::Bits(&mut [&mut self.wide]), RowChecks::Any)
+    }
+
+    /// Sets `wide` to a nonzero value in the rows whose result is null.
+    fn find_nulls(&mut self, typed: &TypedFormula, program: &Interpreted, block: &Block) {
+        self.widened.fill(typed, block);
         let inputs = self.widened.inputs(typed, block);
         let unmarked = |marks: &[u64]| marks.iter().filter(|mark| **mark == 0).count();
         let unmarked_before = typed.has_texts().then(|| unmarked(&self.marks));
@@ -376,10 +403,6 @@ impl Engine {
             // Do not set marked rows to null. They were re-evaluated on evalexpr, which has already set their final
             // state.
             self.wide.iter_mut().zip(&self.marks).for_each(|(null, mark)| *null &= u64::from(*mark == 0));
-        }
-        for (state, null) in values.states.iter_mut().zip(&self.wide) {
-            *state =
-                std::hint::select_unpredictable((*null != 0) & (*state == RowState::Valid), RowState::Null, *state);
         }
     }
 

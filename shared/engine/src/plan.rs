@@ -52,6 +52,8 @@ pub struct Plan {
     nulls: Option<Interpreted>,
     /// The plan that computes decimals as scaled ints, for blocks whose decimals fit in 64 bits.
     scaled: Option<Box<Plan>>,
+    /// Like `scaled`, for the formula and the program that compute in which rows the result is null.
+    scaled_nulls: Option<Box<(TypedFormula, Interpreted)>>,
     /// A simpler plan for blocks without nulls, if one exists.
     dense: OnceLock<Option<Box<Plan>>>,
     /// Rows that all executors have interpreted while the formula waits to be compiled.
@@ -121,6 +123,7 @@ impl Plan {
             interpreter,
             nulls: nulls.flatten(),
             scaled: None,
+            scaled_nulls: None,
             dense: OnceLock::new(),
             rows: AtomicU64::new(0),
             job_rows: 0,
@@ -131,6 +134,11 @@ impl Plan {
         };
         let scaled = if plan.interpreter.is_some() { plan.vectorised().and_then(TypedFormula::scaled) } else { None };
         plan.scaled = scaled.and_then(|scaled| Self::from_typed(scaled, &plan)).map(Box::new);
+        let nulls = plan.vectorised().and_then(TypedFormula::nulls).filter(|own| !own.defers() && !own.has_texts());
+        plan.scaled_nulls = nulls.and_then(TypedFormula::scaled).and_then(|scaled| {
+            let program = Interpreted::new(&scaled)?;
+            Some(Box::new((scaled, program)))
+        });
         plan
     }
 
@@ -164,6 +172,7 @@ impl Plan {
             interpreter: Some(interpreter),
             nulls: None,
             scaled: None,
+            scaled_nulls: None,
             dense: OnceLock::new(),
             rows: AtomicU64::new(0),
             job_rows: like.job_rows,
@@ -419,6 +428,10 @@ impl Plan {
 
     pub(super) fn nulls(&self) -> Option<&Interpreted> {
         self.nulls.as_ref()
+    }
+
+    pub(super) fn scaled_nulls(&self) -> Option<&(TypedFormula, Interpreted)> {
+        self.scaled_nulls.as_deref()
     }
 
     /// Creates a tree-walking evaluator, which evaluates one row at a time, for one executor.

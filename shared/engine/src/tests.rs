@@ -107,7 +107,7 @@ fn columns() -> Vec<(String, ColumnType)> {
 
 const TEXTS: [&str; 7] = ["DE", "NL", "", "de", "DEU", "\u{d6}sterreich", "NL "];
 
-const FORMULAS: [&str; 161] = [
+const FORMULAS: [&str; 164] = [
     "x + y * 2 - x / y",
     "x % y",
     "-x",
@@ -252,6 +252,9 @@ const FORMULAS: [&str; 161] = [
     "float(if(b, rate, i))",
     "bool(price) && is_null(rate)",
     "coalesce(rate, price)",
+    "y > 1.0 || price > 3",
+    "if(price * i > 7, null, y)",
+    "coalesce(nullif(price, j), rate) > 1.5 && b",
     "nullif(price, 0)",
     "nullif(i, price) + 1",
     "if(is_null(rate), dec(i), rate * 1.5)",
