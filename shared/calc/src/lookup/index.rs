@@ -1,8 +1,9 @@
 //! The in-memory index of a lookup's table. It maps each key to its row or, in an as-of or range lookup, to a sorted
 //! list of rows.
 
-use super::key_map::KeyMap;
-use super::keys::{append_key, is_null, shown, value, write_alias, write_key};
+use super::key_map::{KeyBatch, KeyMap};
+use super::keys::{is_null, shown, value, write_alias, write_key};
+use super::ordered::OrderedRows;
 use super::table::{read_table, unreadable};
 use super::{GROUP_KEY, JoinColumns, check_size};
 use crate::error::{CompileError, RunError, StepError};
@@ -22,8 +23,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Keys are searched in batches of this size, whose entries stay in the processor's cache.
-const BATCH_KEY_BYTES: usize = 4096;
 /// The bytes of memory that are charged for each row of an as-of or range lookup.
 const ORDERED_ROW_BYTES: u64 = 64;
 /// The bytes of memory that are charged for each key's row list in an as-of or range lookup.
@@ -32,6 +31,9 @@ const LIST_BYTES: u64 = 128;
 /// A sentinel row number that the key map stores for a key alias that matches several keys of the table. No real row
 /// has this number.
 const AMBIGUOUS: usize = u32::MAX as usize;
+
+/// For each key of an as-of or range lookup that is being indexed, the start value and the number of each row.
+type StartLists = Vec<Vec<(Scalar, usize)>>;
 
 /// The columns and key aliases that a job needs in a lookup's index.
 #[derive(Clone, Debug, Default)]
@@ -52,10 +54,12 @@ pub(crate) struct LookupIndex {
     /// The loaded value columns. Maps a column's index among the join's value columns to its index in `table` and its
     /// type.
     values: BTreeMap<usize, (usize, ColumnType)>,
-    /// Maps each key to its row or, in an as-of or range lookup, to its index in `sorted`.
+    /// Maps each key to its row or, in an as-of or range lookup, to its list in `ordered`.
     by_key: KeyMap,
-    /// For an as-of or range lookup, one list per key of `(start value, row)` pairs, sorted by ascending start value.
-    sorted: Option<Vec<Vec<(Scalar, usize)>>>,
+    /// Whether this is an as-of or range lookup.
+    is_ordered: bool,
+    /// The rows of such a lookup, once the index is complete.
+    ordered: Option<OrderedRows>,
     /// Whether a null key matches a null key. True only if the table holds the groups from an earlier pass of a
     /// workbook.
     has_null_keys: bool,
@@ -92,14 +96,12 @@ impl LookupIndex {
             values.into_iter().map(|(value, column)| (value, (position(column), schema.columns[column].ty))).collect();
         let (table, charge) = read_table(schema, &read, source, bytes_max, memory, control)?;
 
-        let sorted = lookup.join.as_of.as_ref().map(|_| Vec::new());
+        let (is_ordered, mut lists) = (lookup.join.as_of.is_some(), StartLists::new());
         let aliased =
             needs.and_then(|needs| needs.aliased.clone()).unwrap_or_else(|| vec![None; lookup.join.keys.len()]);
         let has_aliases = aliased.iter().any(Option::is_some);
         let dense = match columns.compared[..] {
-            [key] if sorted.is_none() && !has_aliases && table.nulls[key].is_none() => {
-                KeyMap::dense(&table.columns[key])
-            }
+            [key] if !is_ordered && !has_aliases && table.nulls[key].is_none() => KeyMap::dense(&table.columns[key]),
             _ => None,
         };
         let unindexed = if dense.is_some() { 0 } else { table.len };
@@ -110,15 +112,24 @@ impl LookupIndex {
             columns,
             values,
             by_key,
-            sorted,
+            is_ordered,
+            ordered: None,
             has_null_keys,
             aliased,
             has_ambiguous: false,
             memory_bytes,
             charge,
         };
+        // A map that grows hashes its keys again, in random order.
+        if !is_ordered && index.columns.compared.iter().all(|key| index.table.nulls[*key].is_none()) {
+            let bytes = index.memory_bytes() + KeyMap::least_bytes(unindexed);
+            check_size(bytes, bytes_max).map_err(RunError::Lookup)?;
+            memory.resize(&mut index.charge, bytes)?;
+            index.by_key.reserve(unindexed);
+        }
         for first in (0..=unindexed).step_by(BLOCK_ROWS as usize) {
-            index.index_rows(first..unindexed.min(first + BLOCK_ROWS as usize), bytes_max).map_err(RunError::Lookup)?;
+            let rows = first..unindexed.min(first + BLOCK_ROWS as usize);
+            index.index_rows(rows, &mut lists, bytes_max).map_err(RunError::Lookup)?;
             index.account(bytes_max, memory, control)?;
         }
         if has_aliases {
@@ -128,10 +139,14 @@ impl LookupIndex {
                 index.account(bytes_max, memory, control)?;
             }
         }
-        for rows in index.sorted.iter_mut().flatten() {
+        for rows in &mut lists {
             rows.sort_by(|a, b| order(&a.0, &b.0).unwrap_or(Ordering::Equal));
         }
-        index.check_order().map_err(RunError::Lookup)?;
+        index.check_order(&lists).map_err(RunError::Lookup)?;
+        if let (_, Some(from)) = index.split(&index.columns.compared) {
+            let lists = lists.into_iter().map(|list| list.into_iter().map(|(_, row)| row));
+            index.ordered = Some(OrderedRows::new(lists, &index.table.columns[from]));
+        }
         Ok(index)
     }
 
@@ -190,18 +205,30 @@ impl LookupIndex {
         self.values.keys().copied()
     }
 
-    fn index_rows(&mut self, rows: Range<usize>, bytes_max: u64) -> Result<(), CompileError> {
+    fn index_rows(&mut self, rows: Range<usize>, lists: &mut StartLists, bytes_max: u64) -> Result<(), CompileError> {
         let compared = self.columns.compared.clone();
         let (keys, from) = self.split(&compared);
-        let mut key = Vec::new();
-        for row in rows {
-            if !self.has_null_keys && keys.iter().any(|column| is_null(&self.table, *column, row)) {
-                continue;
-            }
-            write_key(&mut key, &self.table, keys, row);
+        let is_indexed = |row: &usize| self.has_null_keys || !keys.iter().any(|key| is_null(&self.table, *key, *row));
+        let (mut rows, mut batch) = (Vec::from_iter(rows.filter(is_indexed)).into_iter(), KeyBatch::default());
+        while batch.fill(&self.table, keys, &mut rows) {
+            self.by_key.prefetch(&batch);
+            self.index_batch(&batch, from, lists, bytes_max)?;
+        }
+        Ok(())
+    }
+
+    /// Adds keys to the index. `from` is the column of the start values in an as-of or range lookup.
+    fn index_batch(
+        &mut self,
+        batch: &KeyBatch,
+        from: Option<usize>,
+        lists: &mut StartLists,
+        bytes_max: u64,
+    ) -> Result<(), CompileError> {
+        for (row, key) in batch.iter() {
             check_size(self.memory_bytes() + key.len() as u64, bytes_max)?;
-            let (Some(sorted), Some(from)) = (&mut self.sorted, from) else {
-                match self.by_key.insert(&key, row) {
+            let Some(from) = from else {
+                match self.by_key.insert(key, row) {
                     Some(earlier) => return Err(self.duplicate(earlier, row, "have the same key")),
                     None => continue,
                 }
@@ -214,12 +241,12 @@ impl LookupIndex {
                 self.memory_bytes += text.len() as u64;
             }
             self.memory_bytes += ORDERED_ROW_BYTES;
-            let list = self.by_key.insert(&key, sorted.len()).unwrap_or(sorted.len());
-            match sorted.get_mut(list) {
+            let list = self.by_key.insert(key, lists.len()).unwrap_or(lists.len());
+            match lists.get_mut(list) {
                 Some(rows) => rows.push((from, row)),
                 None => {
                     self.memory_bytes += LIST_BYTES;
-                    sorted.push(vec![(from, row)]);
+                    lists.push(vec![(from, row)]);
                 }
             }
         }
@@ -227,8 +254,8 @@ impl LookupIndex {
     }
 
     /// Returns an error if two rows with the same key have the same start value, or have overlapping ranges.
-    fn check_order(&self) -> Result<(), CompileError> {
-        for pair in self.sorted.iter().flatten().flat_map(|rows| rows.windows(2)) {
+    fn check_order(&self, lists: &StartLists) -> Result<(), CompileError> {
+        for pair in lists.iter().flat_map(|rows| rows.windows(2)) {
             let ((from, row), (next_from, next)) = (&pair[0], &pair[1]);
             if order(from, next_from) == Some(Ordering::Equal) {
                 return Err(self.duplicate(*row, *next, "have the same key"));
@@ -250,7 +277,7 @@ impl LookupIndex {
     /// Splits `compared` into the equality keys and the as-of key, if any.
     fn split<'c>(&self, compared: &'c [usize]) -> (&'c [usize], Option<usize>) {
         match compared.split_last() {
-            Some((last, keys)) if self.sorted.is_some() => (keys, Some(*last)),
+            Some((last, keys)) if self.is_ordered => (keys, Some(*last)),
             _ => (compared, None),
         }
     }
@@ -269,27 +296,40 @@ impl LookupIndex {
     /// Returns the rows without a match, which become null.
     pub(crate) fn find(&self, block: &Block, compared: &[usize], found: &mut Values) -> Vec<usize> {
         let (keys, at) = self.split(compared);
+        let mut missing = self.find_keys(block, keys, found);
+        let (Some((ordered, at)), Column::Int(lists)) = (self.ordered.as_ref().zip(at), &found.column) else {
+            return missing;
+        };
+        let lists = Vec::from_iter(lists.iter().map(|list| *list as usize));
+        let searched =
+            |(list, state): (&usize, &RowState)| (*state == RowState::Valid && *list != AMBIGUOUS).then_some(*list);
+        let rows = ordered.find(lists.iter().zip(&found.states).map(searched), block, at);
+        missing.extend(find_each(found, |row| match lists[row] {
+            AMBIGUOUS => Some(AMBIGUOUS),
+            _ => Some(rows[row]? as usize)
+                .filter(|own| self.columns.to.is_none() || self.reaches(*own, &value(block, at, row))),
+        }));
+        missing.sort_unstable();
+        missing
+    }
+
+    /// Like [`Self::find`] for the equality `keys`, but stores their values in `by_key`.
+    fn find_keys(&self, block: &Block, keys: &[usize], found: &mut Values) -> Vec<usize> {
         let (only, nulls) = match keys {
             [key] => (Some(&block.columns[*key]), block.nulls[*key].as_deref()),
             _ => (None, None),
         };
-        let is_null = |row: usize| nulls.is_some_and(|nulls| nulls[row]);
         let mut key = Vec::new();
         let mut single = |row: usize| {
             write_key(&mut key, block, keys, row);
             self.by_key.get(&key)
         };
-        let as_of = self.sorted.as_ref().zip(at);
-        let row_of = |own: Option<usize>, row: usize| match (own?, as_of) {
-            (list, Some((sorted, at))) if list != AMBIGUOUS => self.find_as_of(&sorted[list], &value(block, at, row)),
-            (own, _) => Some(own),
-        };
         match (only, &self.by_key) {
             _ if keys.is_empty() => {
                 let own = single(0);
-                find_each(found, |row| row_of(own, row))
+                find_each(found, |_| own)
             }
-            // A dense map has neither null keys nor lists.
+            // A dense map has no null key.
             (Some(Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints)), KeyMap::Dense(map)) => match nulls
             {
                 None => find_each(found, |row| map.get(ints[row])),
@@ -299,36 +339,21 @@ impl LookupIndex {
                 // The last entry is that of null.
                 let mut values = vec![None; dictionary.len() + 1];
                 find_each(found, |row| {
-                    let entry = if is_null(row) { dictionary.len() } else { codes[row] as usize };
-                    row_of(*values[entry].get_or_insert_with(|| single(row)), row)
+                    let is_null = nulls.is_some_and(|nulls| nulls[row]);
+                    *values[if is_null { dictionary.len() } else { codes[row] as usize }]
+                        .get_or_insert_with(|| single(row))
                 })
             }
             _ => {
-                let mut values = self.values_of_keys(block, keys, &found.states).into_iter();
-                find_each(found, |row| row_of(values.next()?.map(|value| value as usize), row))
+                let (mut batch, mut values) = (KeyBatch::default(), Vec::with_capacity(block.len));
+                let mut rows = (0..found.states.len()).filter(|row| found.states[*row] == RowState::Valid);
+                while batch.fill(block, keys, &mut rows) {
+                    self.by_key.get_all(&batch, &mut values);
+                }
+                let mut values = values.into_iter();
+                find_each(found, |_| Some(values.next()?? as usize))
             }
         }
-    }
-
-    /// Returns the value in `by_key` for each valid row of `block`.
-    fn values_of_keys(&self, block: &Block, keys: &[usize], states: &[RowState]) -> Vec<Option<u32>> {
-        let (mut values, mut bytes, mut bounds) = (Vec::with_capacity(states.len()), Vec::new(), vec![0]);
-        for row in (0..states.len()).filter(|row| states[*row] == RowState::Valid) {
-            append_key(&mut bytes, block, keys, row);
-            bounds.push(bytes.len());
-            if bytes.len() >= BATCH_KEY_BYTES {
-                self.by_key.get_all(&bytes, &bounds, &mut values);
-                bytes.clear();
-                bounds.truncate(1);
-            }
-        }
-        self.by_key.get_all(&bytes, &bounds, &mut values);
-        values
-    }
-
-    fn find_as_of(&self, rows: &[(Scalar, usize)], at: &Scalar) -> Option<usize> {
-        let begun = rows.partition_point(|(from, _)| order(from, at).is_some_and(Ordering::is_le));
-        Some(rows[begun.checked_sub(1)?].1).filter(|row| self.reaches(*row, at))
     }
 
     /// Formats the key of a job's row for an error message.

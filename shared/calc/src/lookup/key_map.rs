@@ -1,15 +1,22 @@
 //! Maps the keys of a lookup to its rows.
 
-use super::keys::whole_number;
+use super::keys::{append_key, whole_number};
 use foldhash::quality::RandomState;
 use hashbrown::HashTable;
 use quipu_kernel::columns::bounds;
 use quipu_kernel::prefetch::prefetch_line;
-use quipu_spec::block::Column;
+use quipu_spec::block::{Block, Column};
 use std::hash::BuildHasher;
+use std::hint::black_box;
+use std::ops::Range;
 
 /// The maximum size of the bitmap of [`DenseKeys`], in bits per key. Sparser keys use a hash table.
 const BITS_PER_KEY: u64 = 64;
+/// The longest key that fits in an [`Entry`] of 16 bytes.
+const INLINE_BYTES: usize = 10;
+/// The size of a batch of keys whose entries stay in the processor's cache.
+const BATCH_BYTES: usize = 4096;
+const PREFETCH_KEYS: usize = 16;
 
 /// A map from lookup keys, encoded by [`super::keys::write_key`], to indexes that fit in 32 bits.
 #[derive(Debug)]
@@ -23,20 +30,87 @@ pub(super) struct HashedKeys {
     /// The hasher is randomly seeded, so that a crafted table cannot cause hash collisions.
     hasher: RandomState,
     entries: HashTable<Entry>,
-    /// The concatenated bytes of all keys.
+    /// The concatenated bytes of the long keys.
     bytes: Vec<u8>,
 }
 
 #[derive(Debug)]
 struct Entry {
-    start: usize,
-    len: u32,
+    key: StoredKey,
     value: u32,
 }
 
+#[derive(Debug)]
+enum StoredKey {
+    /// A short key, such as one int, which is compared without a second cache miss.
+    Inline { len: u8, bytes: [u8; INLINE_BYTES] },
+    /// A part of [`HashedKeys::bytes`]. Its start is in little-endian order.
+    Spilled { start: [u8; 7], len: u32 },
+}
+
+/// Encoded keys that are hashed and searched together, so that their cache misses overlap.
+#[derive(Default)]
+pub(super) struct KeyBatch {
+    bytes: Vec<u8>,
+    /// The row of each key, and its range in `bytes`.
+    keys: Vec<(usize, Range<usize>)>,
+}
+
+impl KeyBatch {
+    /// Replaces the keys by those in the `columns` of the next `rows`. Returns false if no row is left.
+    pub(super) fn fill(&mut self, block: &Block, columns: &[usize], rows: &mut impl Iterator<Item = usize>) -> bool {
+        self.bytes.clear();
+        self.keys.clear();
+        while self.bytes.len() < BATCH_BYTES
+            && let Some(row) = rows.next()
+        {
+            let start = self.bytes.len();
+            append_key(&mut self.bytes, block, columns, row);
+            self.keys.push((row, start..self.bytes.len()));
+        }
+        !self.keys.is_empty()
+    }
+
+    /// Returns each row with its key.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (usize, &[u8])> {
+        self.keys.iter().map(|(row, range)| (*row, &self.bytes[range.clone()]))
+    }
+}
+
 impl Entry {
-    fn key<'b>(&self, bytes: &'b [u8]) -> &'b [u8] {
-        &bytes[self.start..][..self.len as usize]
+    /// Creates an entry, and appends a long `key` to `stored`.
+    fn new(key: &[u8], value: usize, stored: &mut Vec<u8>) -> Self {
+        let mut bytes = [0; INLINE_BYTES];
+        let key = if let Some(own) = bytes.get_mut(..key.len()) {
+            own.copy_from_slice(key);
+            StoredKey::Inline { len: key.len() as u8, bytes }
+        } else {
+            let [start @ .., _] = (stored.len() as u64).to_le_bytes();
+            stored.extend_from_slice(key);
+            StoredKey::Spilled { start, len: key.len() as u32 }
+        };
+        Self { key, value: value as u32 }
+    }
+
+    /// Compares keys of one or two words without a call, whose wider loads would touch the next cache line.
+    #[inline(always)]
+    fn has_key(&self, key: &[u8], stored: &[u8]) -> bool {
+        let own = self.key(stored);
+        match key.len() {
+            len if len != own.len() => false,
+            8..=16 => own.first_chunk::<8>() == key.first_chunk() && own.last_chunk::<8>() == key.last_chunk(),
+            _ => own == key,
+        }
+    }
+
+    #[inline(always)]
+    fn key<'b>(&'b self, stored: &'b [u8]) -> &'b [u8] {
+        match self.key {
+            StoredKey::Inline { len, ref bytes } => &bytes[..len.into()],
+            StoredKey::Spilled { start: [a, b, c, d, e, f, g], len } => {
+                &stored[u64::from_le_bytes([a, b, c, d, e, f, g, 0]) as usize..][..len as usize]
+            }
+        }
     }
 }
 
@@ -69,11 +143,10 @@ impl KeyMap {
     pub(super) fn insert(&mut self, key: &[u8], value: usize) -> Option<usize> {
         let Self::Hashed(HashedKeys { hasher, entries, bytes }) = self else { unreachable!("a dense map is complete") };
         let hash = hasher.hash_one(key);
-        if let Some(entry) = entries.find(hash, |entry| entry.key(bytes) == key) {
+        if let Some(entry) = entries.find(hash, |entry| entry.has_key(key, bytes)) {
             return Some(entry.value as usize);
         }
-        let entry = Entry { start: bytes.len(), len: key.len() as u32, value: value as u32 };
-        bytes.extend_from_slice(key);
+        let entry = Entry::new(key, value, bytes);
         entries.insert_unique(hash, entry, |entry| hasher.hash_one(entry.key(bytes)));
         None
     }
@@ -81,7 +154,7 @@ impl KeyMap {
     /// Replaces the value of an existing key in a hashed map.
     pub(super) fn replace(&mut self, key: &[u8], value: usize) {
         if let Self::Hashed(HashedKeys { hasher, entries, bytes }) = self
-            && let Some(entry) = entries.find_mut(hasher.hash_one(key), |entry| entry.key(bytes) == key)
+            && let Some(entry) = entries.find_mut(hasher.hash_one(key), |entry| entry.has_key(key, bytes))
         {
             entry.value = value as u32;
         }
@@ -90,31 +163,44 @@ impl KeyMap {
     pub(super) fn get(&self, key: &[u8]) -> Option<usize> {
         match self {
             Self::Hashed(HashedKeys { hasher, entries, bytes }) => {
-                entries.find(hasher.hash_one(key), |entry| entry.key(bytes) == key).map(|entry| entry.value as usize)
+                entries.find(hasher.hash_one(key), |entry| entry.has_key(key, bytes)).map(|entry| entry.value as usize)
             }
             Self::Dense(map) => map.get(whole_number(key)?),
         }
     }
 
-    /// Appends the result of [`Self::get`] for each key to `values`. The keys are the parts of `bytes` between
-    /// consecutive `bounds`.
-    ///
-    /// Each step is a loop of its own, so that the cache misses of its keys overlap.
-    pub(super) fn get_all(&self, bytes: &[u8], bounds: &[usize], values: &mut Vec<Option<u32>>) {
-        let keys = bounds.windows(2).map(|ends| &bytes[ends[0]..ends[1]]);
-        let exact = |key| self.get(key).map(|value| value as u32);
-        let Self::Hashed(HashedKeys { hasher, entries, bytes: stored }) = self else {
-            return values.extend(keys.map(exact));
-        };
-        let hashes = Vec::from_iter(keys.clone().map(|key| hasher.hash_one(key)));
-        let candidates = Vec::from_iter(hashes.iter().map(|hash| entries.find(*hash, |_| true)));
-        for entry in candidates.iter().flatten() {
-            prefetch_line(stored.as_ptr().wrapping_add(entry.start).addr());
+    /// Loads the part of a hashed map that [`Self::insert`] reads first for each key.
+    pub(super) fn prefetch(&self, batch: &KeyBatch) {
+        if let Self::Hashed(keys) = self {
+            black_box(keys.candidates(batch));
         }
-        values.extend(keys.zip(candidates).map(|(key, candidate)| {
+    }
+
+    /// Appends the result of [`Self::get`] for each key to `values`.
+    pub(super) fn get_all(&self, batch: &KeyBatch, values: &mut Vec<Option<u32>>) {
+        let exact = |key| self.get(key).map(|value| value as u32);
+        let Self::Hashed(keys) = self else { return values.extend(batch.iter().map(|(_, key)| exact(key))) };
+        let (candidates, stored) = (keys.candidates(batch), &keys.bytes);
+        let first_bytes = Vec::from_iter(candidates.iter().map(|entry| entry.map(|entry| entry.key(stored).as_ptr())));
+        values.extend(batch.iter().zip(candidates).zip(PREFETCH_KEYS..).map(|(((_, key), candidate), later)| {
+            if let Some(Some(first)) = first_bytes.get(later) {
+                prefetch_line(first.addr());
+            }
             let entry = candidate?;
-            if entry.key(stored) == key { Some(entry.value) } else { exact(key) }
+            if entry.has_key(key, stored) { Some(entry.value) } else { exact(key) }
         }));
+    }
+
+    /// Returns a lower bound on the [memory](Self::memory_bytes) of a hashed map with `count` keys.
+    pub(super) fn least_bytes(count: usize) -> u64 {
+        ((count / 7 * 8).next_power_of_two() * size_of::<Entry>() * 3 / 2) as u64
+    }
+
+    /// Makes space for `count` more keys in a hashed map.
+    pub(super) fn reserve(&mut self, count: usize) {
+        if let Self::Hashed(HashedKeys { hasher, entries, bytes }) = self {
+            entries.reserve(count, |entry| hasher.hash_one(entry.key(bytes)));
+        }
     }
 
     pub(super) fn memory_bytes(&self) -> u64 {
@@ -123,6 +209,14 @@ impl KeyMap {
             Self::Hashed(keys) => keys.entries.allocation_size() * 3 / 2 + keys.bytes.len(),
             Self::Dense(map) => size_of_val(&*map.words) + size_of_val(&*map.rows),
         }) as u64
+    }
+}
+
+impl HashedKeys {
+    /// Returns the first entry that may have each key, without reading it.
+    fn candidates(&self, batch: &KeyBatch) -> Vec<Option<&Entry>> {
+        let hashes = Vec::from_iter(batch.iter().map(|(_, key)| self.hasher.hash_one(key)));
+        hashes.iter().map(|hash| self.entries.find(*hash, |_| true)).collect()
     }
 }
 
@@ -193,21 +287,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batch_finds_present_keys_behind_colliding_ones() {
-        let (mut map, mut bytes, mut bounds) = (KeyMap::default(), Vec::new(), vec![0]);
-        for number in 0..30_000 {
-            let key = number.to_string().repeat(1 + number % 5);
-            if number % 3 > 0 {
-                map.insert(key.as_bytes(), number);
-            }
-            bytes.extend(key.bytes());
-            bounds.push(bytes.len());
+    fn estimate_is_close_below_the_memory_of_a_map() {
+        assert_eq!(size_of::<Entry>(), 16);
+        for count in [1, 7, 8, 896, 897, 100_000] {
+            let mut map = KeyMap::default();
+            map.reserve(count);
+            assert!((KeyMap::least_bytes(count)..3 * KeyMap::least_bytes(count) + 500).contains(&map.memory_bytes()));
         }
-        let mut values = Vec::new();
-        map.get_all(&bytes, &bounds, &mut values);
-        let expected = bounds.windows(2).map(|ends| map.get(&bytes[ends[0]..ends[1]]).map(|value| value as u32));
-        assert_eq!(values, Vec::from_iter(expected));
-        assert!(values.iter().flatten().count() >= 20_000 && values.contains(&None));
+    }
+
+    #[test]
+    fn batch_finds_present_keys_behind_colliding_ones() {
+        let texts = Column::String((0..30_000).map(|row: usize| format!("{row}{:1$}", "", row % 20)).collect());
+        let block = Block { len: texts.len(), columns: vec![texts], ..Block::default() };
+        let (mut map, mut batch, mut values) = (KeyMap::default(), KeyBatch::default(), Vec::new());
+        let mut rows = (0..block.len).filter(|row| row % 3 > 0);
+        while batch.fill(&block, &[0], &mut rows) {
+            batch.iter().for_each(|(row, key)| _ = map.insert(key, row));
+        }
+        let mut rows = 0..block.len;
+        while batch.fill(&block, &[0], &mut rows) {
+            map.get_all(&batch, &mut values);
+        }
+        assert!(values == Vec::from_iter((0..block.len).map(|row| (row % 3 > 0).then_some(row as u32))));
     }
 
     #[test]

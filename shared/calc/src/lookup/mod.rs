@@ -4,6 +4,7 @@
 mod index;
 mod key_map;
 mod keys;
+mod ordered;
 mod sorted;
 mod table;
 #[cfg(test)]
