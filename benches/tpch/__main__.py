@@ -11,6 +11,7 @@
     python3 benches/tpch texts       six jobs on those orders whose keys, aggregates or output are text
     python3 benches/tpch keys        six jobs on the trips and the orders with many groups in random order
     python3 benches/tpch windows     nine jobs on the orders with window functions
+    python3 benches/tpch lookups     six jobs on the orders with a lookup
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
 time includes its start; the peers run in this process. Each time is the best of several turns.
@@ -31,6 +32,7 @@ from pathlib import Path
 
 import jobs
 import keys
+import lookups
 import pyarrow.parquet as pq
 import texts
 import trips
@@ -45,7 +47,7 @@ TOLERANCE = 1e-9
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    suites = ["tpch", "filters", "h2o", "floats", "trips", "files", "variations", "texts", "keys", "windows"]
+    suites = ["tpch", "filters", "h2o", "floats", "trips", "files", "variations", "texts", "keys", "windows", "lookups"]
     parser.add_argument("suite", choices=suites)
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
@@ -101,6 +103,9 @@ def suite() -> list[jobs.Job]:
         every = keys.keys(trip_tables() / "months", order_tables() / "duckdb.parquet", polars)
     elif args.suite == "windows":
         every = windows.windows(order_tables() / "duckdb.parquet", polars)
+    elif args.suite == "lookups":
+        orders = order_tables() / "duckdb.parquet"
+        every = lookups.lookups(generated("lookups", lambda data: lookups.write_tables(data, orders)), orders, polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():
