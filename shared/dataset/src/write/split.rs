@@ -187,14 +187,17 @@ impl Splitter {
     /// Returns the indexes of the partition columns, and of the columns that stay in the files.
     fn column_indices(&self, names: &[&str]) -> io::Result<(Vec<usize>, Vec<usize>)> {
         let index = |wanted: &String| {
-            let unknown = || {
-                format!(
+            let unknown = || match names.iter().find(|name| name.trim() == wanted) {
+                Some(name) => format!(
+                    "--partition-by: the header of column {wanted} is {name:?}, and CSV keeps blanks, also in the \
+                     values; write Parquet or NDJSON, or give that header to keep them"
+                ),
+                None => format!(
                     "--partition-by: the output has no column {wanted}; it has {}; --set adds one",
                     names.join(", ")
-                )
+                ),
             };
-            let trimmed = || names.iter().position(|name| name.trim() == wanted);
-            names.iter().position(|name| name == wanted).or_else(trimmed).ok_or_else(|| io::Error::other(unknown()))
+            names.iter().position(|name| name == wanted).ok_or_else(|| io::Error::other(unknown()))
         };
         let keys = self.partition_by.iter().map(index).collect::<io::Result<Vec<_>>>()?;
         let others: Vec<usize> = (0..names.len()).filter(|index| !keys.contains(index)).collect();
