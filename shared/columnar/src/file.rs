@@ -159,7 +159,7 @@ impl ColumnarFile {
     /// # Errors
     /// If that page cannot be read.
     pub fn int96_has_nanoseconds(&self, column: usize) -> Result<bool, TableError> {
-        let Some(file) = self.parquet().filter(|_| self.int96_columns().contains(&column)) else { return Ok(false) };
+        let (Some(file), true) = (self.parquet(), self.int96_columns().contains(&column)) else { return Ok(false) };
         let Some((leaf, group)) = file.leaf_of(column).zip(file.groups_of(&(0..file.rows())).next()) else {
             return Ok(false);
         };

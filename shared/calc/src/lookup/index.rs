@@ -1,9 +1,6 @@
 //! The in-memory index of a lookup's table. It maps each key to its row or, in an as-of or range lookup, to a sorted
 //! list of rows.
 
-use super::key_map::{KeyBatch, KeyMap};
-use super::keys::{is_null, shown, value, write_alias, write_key};
-use super::ordered::OrderedRows;
 use super::table::{read_table, unreadable};
 use super::{GROUP_KEY, JoinColumns, check_size};
 use crate::error::{CompileError, RunError, StepError};
@@ -11,6 +8,7 @@ use quipu_kernel::budget::Charge;
 use quipu_kernel::compare::order;
 use quipu_kernel::control::RunControl;
 use quipu_kernel::memory::RunMemory;
+use quipu_keys::{KeyBatch, KeyMap, OrderedRows, is_null, shown, value, write_alias, write_key};
 use quipu_reduce::column_of_values;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowState, Texts, Values};
@@ -40,7 +38,7 @@ type StartLists = Vec<Vec<(Scalar, usize)>>;
 pub(crate) struct IndexNeeds {
     /// The value columns, as indexes into the join's value columns.
     pub(crate) values: BTreeSet<usize>,
-    /// For each equality key, the key's type in the job if the table needs [aliases](super::has_aliases) to match that
+    /// For each equality key, the key's type in the job if the table needs [aliases](quipu_keys::has_aliases) to match that
     /// type. The whole field is `None` if the job does not search the index.
     pub(crate) aliased: Option<Vec<Option<ColumnType>>>,
 }
@@ -333,7 +331,7 @@ impl LookupIndex {
             (Some(Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints)), KeyMap::Dense(map)) => match nulls
             {
                 None => find_each(found, |row| map.get(ints[row])),
-                Some(nulls) => find_each(found, |row| map.get(ints[row]).filter(|_| !nulls[row])),
+                Some(nulls) => find_each(found, |row| if nulls[row] { None } else { map.get(ints[row]) }),
             },
             (Some(Column::String(Texts::Coded { dictionary, codes })), _) if dictionary.len() < block.len => {
                 // The last entry is that of null.

@@ -2,9 +2,6 @@
 //! a job matches at most one row of the table.
 
 mod index;
-mod key_map;
-mod keys;
-mod ordered;
 mod sorted;
 mod table;
 #[cfg(test)]
@@ -12,7 +9,6 @@ mod tests;
 mod window_values;
 
 pub(crate) use index::{IndexNeeds, LookupIndex};
-pub(crate) use keys::{LookupKeyType, converted_keys, has_aliases};
 pub(crate) use sorted::numeric_column;
 pub use window_values::WindowValues;
 
@@ -342,7 +338,7 @@ impl JoinColumns {
 pub fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[ColumnType]) -> Result<(), CompileError> {
     for (index, (key, (column, given))) in join.compared().zip(columns.iter().zip(given)).enumerate() {
         let by_order = index == join.keys.len();
-        if !is_comparable(*given, *column, by_order) && !keys::is_converted(*given, *column, by_order) {
+        if !is_comparable(*given, *column, by_order) && !quipu_keys::is_converted(*given, *column, by_order) {
             let (column, given) = (column.name(), given.name());
             return Err(refused(format!(
                 "its column {} is {column}, but {} is {given}; set a type with --lookup-types or --types, or convert the key with int(..), float(..), date(..) or str(..)",

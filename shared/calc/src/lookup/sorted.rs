@@ -51,7 +51,7 @@ impl LoadedLookup {
             let (table, _table_charge) = read_table(schema, &[index], source, bytes_max, memory, control)?;
             let charge = memory.charge((table.len * size_of::<f64>()) as u64)?;
             let mut values = Vec::with_capacity(table.len);
-            let cells = (0..table.len).map(|row| super::keys::value(&table, 0, row));
+            let cells = (0..table.len).map(|row| quipu_keys::value(&table, 0, row));
             values.extend(cells.filter_map(|cell| number_of(&cell)).filter(|x| !x.is_nan()));
             let empty = || RunError::Lookup(unreadable(format!("its column {column:.80} has no number to draw")));
             Ok(EmpiricalValues::new(values, charge).ok_or_else(empty)?)

@@ -11,13 +11,14 @@ use super::sheet::own_name;
 use super::{CompileError, JobProgram, RunControl};
 use crate::error::{RunError, StepError};
 use crate::lookup::{
-    JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, LookupKeyType, WindowValues, check_keys, check_size,
-    converted_keys, has_aliases, lookup_error, numeric_column,
+    JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, WindowValues, check_keys, check_size, lookup_error,
+    numeric_column,
 };
 use crate::row_number::{ROW_NUMBER, has_window_values, reads_row_number};
 use quipu_engine::source::{EmpiricalValues, ROWS_MAX, RowSource, SampleSource};
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
+use quipu_keys::{LookupKeyType, converted_keys, has_aliases};
 use quipu_reduce::column_of_values;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, ERRORS_KEPT_MAX, RowError, RowState, Values};

@@ -26,7 +26,8 @@ impl DatasetWriter {
         }
         for (level, name) in self.splitter.partition_by.iter().enumerate() {
             let is_declared = |own: &TableColumn| own.is_declared && same_name(&own.name, self.spec.old_name(name));
-            if let Some(column) = run.column(name).filter(|_| !schema.columns.iter().any(is_declared))
+            if let Some(column) = run.column(name)
+                && !schema.columns.iter().any(is_declared)
                 && !run.partition_texts(level, name).iter().all(|text| column.fits_cell(text))
             {
                 run.columns.insert(name.clone(), ColumnType::String.name().into());

@@ -1,6 +1,6 @@
 //! Maps the keys of a lookup to its rows.
 
-use super::keys::{append_key, whole_number};
+use crate::values::{append_key, whole_number};
 use foldhash::quality::RandomState;
 use hashbrown::HashTable;
 use quipu_kernel::columns::bounds;
@@ -18,15 +18,18 @@ const INLINE_BYTES: usize = 10;
 const BATCH_BYTES: usize = 4096;
 const PREFETCH_KEYS: usize = 16;
 
-/// A map from lookup keys, encoded by [`super::keys::write_key`], to indexes that fit in 32 bits.
+/// A map from lookup keys, encoded by [`crate::write_key`], to indexes that fit in 32 bits.
 #[derive(Debug)]
-pub(super) enum KeyMap {
+pub enum KeyMap {
+    /// Keys of any type.
     Hashed(HashedKeys),
+    /// Distinct ints of a small range.
     Dense(DenseKeys),
 }
 
+/// A hash table of encoded keys.
 #[derive(Debug, Default)]
-pub(super) struct HashedKeys {
+pub struct HashedKeys {
     /// The hasher is randomly seeded, so that a crafted table cannot cause hash collisions.
     hasher: RandomState,
     entries: HashTable<Entry>,
@@ -49,8 +52,8 @@ enum StoredKey {
 }
 
 /// Encoded keys that are hashed and searched together, so that their cache misses overlap.
-#[derive(Default)]
-pub(super) struct KeyBatch {
+#[derive(Debug, Default)]
+pub struct KeyBatch {
     bytes: Vec<u8>,
     /// The row of each key, and its range in `bytes`.
     keys: Vec<(usize, Range<usize>)>,
@@ -58,7 +61,7 @@ pub(super) struct KeyBatch {
 
 impl KeyBatch {
     /// Replaces the keys by those in the `columns` of the next `rows`. Returns false if no row is left.
-    pub(super) fn fill(&mut self, block: &Block, columns: &[usize], rows: &mut impl Iterator<Item = usize>) -> bool {
+    pub fn fill(&mut self, block: &Block, columns: &[usize], rows: &mut impl Iterator<Item = usize>) -> bool {
         self.bytes.clear();
         self.keys.clear();
         while self.bytes.len() < BATCH_BYTES
@@ -72,7 +75,7 @@ impl KeyBatch {
     }
 
     /// Returns each row with its key.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (usize, &[u8])> {
+    pub fn iter(&self) -> impl Iterator<Item = (usize, &[u8])> {
         self.keys.iter().map(|(row, range)| (*row, &self.bytes[range.clone()]))
     }
 }
@@ -117,7 +120,7 @@ impl Entry {
 /// A set of int keys from a small range, stored as a bitmap. The number of set bits before a key's bit is the key's
 /// rank.
 #[derive(Debug)]
-pub(super) struct DenseKeys {
+pub struct DenseKeys {
     low: i64,
     /// Each word of the bitmap, with the number of set bits in all earlier words.
     words: Vec<(u64, u32)>,
@@ -134,13 +137,14 @@ impl Default for KeyMap {
 
 impl KeyMap {
     /// Maps each value of a column to its row. `None` unless the values are distinct ints of a small range.
-    pub(super) fn dense(column: &Column) -> Option<Self> {
+    #[must_use]
+    pub fn dense(column: &Column) -> Option<Self> {
         let (Column::Int(keys) | Column::Date(keys) | Column::Timestamp(keys)) = column else { return None };
         DenseKeys::from_ascending(keys).or_else(|| DenseKeys::from_unsorted(keys)).map(Self::Dense)
     }
 
     /// Inserts a key into a hashed map. If the key exists, returns its value and leaves it unchanged.
-    pub(super) fn insert(&mut self, key: &[u8], value: usize) -> Option<usize> {
+    pub fn insert(&mut self, key: &[u8], value: usize) -> Option<usize> {
         let Self::Hashed(HashedKeys { hasher, entries, bytes }) = self else { unreachable!("a dense map is complete") };
         let hash = hasher.hash_one(key);
         if let Some(entry) = entries.find(hash, |entry| entry.has_key(key, bytes)) {
@@ -152,7 +156,7 @@ impl KeyMap {
     }
 
     /// Replaces the value of an existing key in a hashed map.
-    pub(super) fn replace(&mut self, key: &[u8], value: usize) {
+    pub fn replace(&mut self, key: &[u8], value: usize) {
         if let Self::Hashed(HashedKeys { hasher, entries, bytes }) = self
             && let Some(entry) = entries.find_mut(hasher.hash_one(key), |entry| entry.has_key(key, bytes))
         {
@@ -160,7 +164,9 @@ impl KeyMap {
         }
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<usize> {
+    /// Returns the value of a key.
+    #[must_use]
+    pub fn get(&self, key: &[u8]) -> Option<usize> {
         match self {
             Self::Hashed(HashedKeys { hasher, entries, bytes }) => {
                 entries.find(hasher.hash_one(key), |entry| entry.has_key(key, bytes)).map(|entry| entry.value as usize)
@@ -170,14 +176,14 @@ impl KeyMap {
     }
 
     /// Loads the part of a hashed map that [`Self::insert`] reads first for each key.
-    pub(super) fn prefetch(&self, batch: &KeyBatch) {
+    pub fn prefetch(&self, batch: &KeyBatch) {
         if let Self::Hashed(keys) = self {
             black_box(keys.candidates(batch));
         }
     }
 
     /// Appends the result of [`Self::get`] for each key to `values`.
-    pub(super) fn get_all(&self, batch: &KeyBatch, values: &mut Vec<Option<u32>>) {
+    pub fn get_all(&self, batch: &KeyBatch, values: &mut Vec<Option<u32>>) {
         let exact = |key| self.get(key).map(|value| value as u32);
         let Self::Hashed(keys) = self else { return values.extend(batch.iter().map(|(_, key)| exact(key))) };
         let (candidates, stored) = (keys.candidates(batch), &keys.bytes);
@@ -192,18 +198,21 @@ impl KeyMap {
     }
 
     /// Returns a lower bound on the [memory](Self::memory_bytes) of a hashed map with `count` keys.
-    pub(super) fn least_bytes(count: usize) -> u64 {
+    #[must_use]
+    pub fn least_bytes(count: usize) -> u64 {
         ((count / 7 * 8).next_power_of_two() * size_of::<Entry>() * 3 / 2) as u64
     }
 
     /// Makes space for `count` more keys in a hashed map.
-    pub(super) fn reserve(&mut self, count: usize) {
+    pub fn reserve(&mut self, count: usize) {
         if let Self::Hashed(HashedKeys { hasher, entries, bytes }) = self {
             entries.reserve(count, |entry| hasher.hash_one(entry.key(bytes)));
         }
     }
 
-    pub(super) fn memory_bytes(&self) -> u64 {
+    /// Returns the memory to charge for the map.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
         (match self {
             // A hash table needs 1.5 times its new size while it grows.
             Self::Hashed(keys) => keys.entries.allocation_size() * 3 / 2 + keys.bytes.len(),
@@ -273,8 +282,10 @@ impl DenseKeys {
         count as usize
     }
 
+    /// Returns the row of a key.
     #[inline]
-    pub(super) fn get(&self, key: i64) -> Option<usize> {
+    #[must_use]
+    pub fn get(&self, key: i64) -> Option<usize> {
         let offset = usize::try_from(key.checked_sub(self.low)?).ok()?;
         let ((bits, before), bit) = (*self.words.get(offset / 64)?, 1 << (offset % 64));
         let rank = (before + (bits & (bit - 1)).count_ones()) as usize;

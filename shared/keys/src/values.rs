@@ -18,11 +18,17 @@ enum KeyTag {
     Text,
 }
 
-pub(super) fn is_null(block: &Block, column: usize, row: usize) -> bool {
+/// Returns whether a cell is null.
+#[inline]
+#[must_use]
+pub fn is_null(block: &Block, column: usize, row: usize) -> bool {
     block.nulls.get(column).and_then(Option::as_ref).is_some_and(|nulls| nulls[row])
 }
 
-pub(super) fn value(block: &Block, column: usize, row: usize) -> Scalar {
+/// Returns the value of a cell, which is empty for null.
+#[inline]
+#[must_use]
+pub fn value(block: &Block, column: usize, row: usize) -> Scalar {
     if is_null(block, column, row) { Scalar::Empty } else { block.columns[column].get(row) }
 }
 
@@ -31,7 +37,8 @@ const DAY_MICROSECONDS: i64 = 86_400_000_000;
 /// Whether a key of type `given` must be converted before it is compared with a lookup column of type `wanted`.
 /// Conversion is needed because type inference can assign different types to the same identifiers or dates in two
 /// files.
-pub(super) fn is_converted(given: ColumnType, wanted: ColumnType, by_order: bool) -> bool {
+#[must_use]
+pub fn is_converted(given: ColumnType, wanted: ColumnType, by_order: bool) -> bool {
     use ColumnType::{Date, Int, String, Timestamp};
     match (given, wanted) {
         (Date, Timestamp) | (Timestamp, Date) | (String, Date) => true,
@@ -43,17 +50,19 @@ pub(super) fn is_converted(given: ColumnType, wanted: ColumnType, by_order: bool
 
 /// The type of a key column of a lookup.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LookupKeyType {
-    pub(crate) ty: ColumnType,
+pub struct LookupKeyType {
+    /// The type of its values.
+    pub ty: ColumnType,
     /// Whether the lookup's file stores the column as 32-bit floats.
-    pub(crate) is_float32: bool,
+    pub is_float32: bool,
     /// Whether the user declared the column as a string. The cell `007` then does not match the int key 7.
-    pub(crate) is_declared_text: bool,
+    pub is_declared_text: bool,
 }
 
 /// Returns whether several values in a lookup column of type `wanted` can match the same key of type `given`. For
 /// example, the strings `01234` and `1234` both match the int 1234.
-pub(crate) fn has_aliases(given: ColumnType, wanted: ColumnType) -> bool {
+#[must_use]
+pub fn has_aliases(given: ColumnType, wanted: ColumnType) -> bool {
     use ColumnType::{Date, Int, String, Timestamp};
     matches!((given, wanted), (Int | Date, String) | (Date, Timestamp))
 }
@@ -89,7 +98,8 @@ fn widened_float32(value: Scalar) -> Scalar {
 }
 
 /// Returns the `compared` columns of a block converted to the `wanted` types, or `None` if no column needs conversion.
-pub(crate) fn converted_keys(block: &Block, compared: &[usize], wanted: &[LookupKeyType]) -> Option<Block> {
+#[must_use]
+pub fn converted_keys(block: &Block, compared: &[usize], wanted: &[LookupKeyType]) -> Option<Block> {
     let needs_conversion = |(column, wanted): (&usize, &LookupKeyType)| {
         let given = (block.len > 0).then(|| block.columns[*column].get(0).column_type()).flatten();
         wanted.is_float32 || given.is_some_and(|given| is_converted(given, wanted.ty, false))
@@ -111,7 +121,7 @@ pub(crate) fn converted_keys(block: &Block, compared: &[usize], wanted: &[Lookup
 /// Writes the alias of a lookup's row to `key`. The alias is the row's key, normalised by converting it to the job's
 /// key types and back, and then encoded. `given` holds the job's type for each key column that
 /// [has aliases](has_aliases). Returns false if no key of the job can match the row.
-pub(super) fn write_alias(
+pub fn write_alias(
     key: &mut Vec<u8>,
     table: &Block,
     columns: &[usize],
@@ -134,14 +144,14 @@ pub(super) fn write_alias(
 
 /// Encodes the `columns` of a row into `key`, so that equal values have equal bytes. As in group keys, null equals null
 /// and NaN equals NaN.
-pub(super) fn write_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], row: usize) {
+pub fn write_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], row: usize) {
     key.clear();
     append_key(key, block, columns, row);
 }
 
 /// Like [`write_key`], but keeps the bytes in `key`.
 #[inline(always)]
-pub(super) fn append_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], row: usize) {
+pub(crate) fn append_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], row: usize) {
     for column in columns {
         match &block.columns[*column] {
             _ if is_null(block, *column, row) => key.push(KeyTag::Null as u8),
@@ -155,7 +165,7 @@ pub(super) fn append_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], ro
 }
 
 /// Decodes a key that consists of a single integer.
-pub(super) fn whole_number(key: &[u8]) -> Option<i64> {
+pub(crate) fn whole_number(key: &[u8]) -> Option<i64> {
     Some(i64::from_le_bytes(key.strip_prefix(&[KeyTag::Whole as u8])?.try_into().ok()?))
 }
 
@@ -197,7 +207,8 @@ fn write_value(key: &mut Vec<u8>, value: &Scalar) {
 }
 
 /// Formats the `columns` of a row for an error message.
-pub(super) fn shown(block: &Block, columns: &[usize], row: usize) -> String {
+#[must_use]
+pub fn shown(block: &Block, columns: &[usize], row: usize) -> String {
     let one = |column: &usize| {
         // Extract the bare value: a scalar serialises as a JSON object with one member, whose name is the scalar's
         // type.

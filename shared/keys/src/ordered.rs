@@ -1,13 +1,14 @@
 //! The rows of an as-of or range lookup, in one list per key, and the search for the last row that has begun.
 
-use super::keys::is_null;
+use crate::values::is_null;
 use quipu_kernel::compare::order;
 use quipu_spec::block::{Block, Column};
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;
 
+/// Lists of rows, each in the order of their start values.
 #[derive(Debug)]
-pub(super) struct OrderedRows {
+pub struct OrderedRows {
     /// The table's rows, list after list. Within a list, their start values ascend.
     rows: Vec<u32>,
     /// The start value of each of `rows`.
@@ -25,7 +26,7 @@ struct Search {
 
 impl OrderedRows {
     /// Takes `lists` of rows, each in the order of their values in the column `starts`.
-    pub(super) fn new(lists: impl Iterator<Item = impl Iterator<Item = usize>>, starts: &Column) -> Self {
+    pub fn new(lists: impl Iterator<Item = impl Iterator<Item = usize>>, starts: &Column) -> Self {
         let (mut rows, mut bounds) = (Vec::new(), vec![0]);
         for list in lists {
             rows.extend(list.map(|row| row as u32));
@@ -36,14 +37,9 @@ impl OrderedRows {
 
     /// For each row of `block` that has one of `lists`, returns the last row of that list whose start is at most the
     /// value in column `at`.
-    pub(super) fn find(
-        &self,
-        lists: impl Iterator<Item = Option<usize>>,
-        block: &Block,
-        at: usize,
-    ) -> Vec<Option<u32>> {
+    pub fn find(&self, lists: impl Iterator<Item = Option<usize>>, block: &Block, at: usize) -> Vec<Option<u32>> {
         let search = |(row, list): (usize, Option<usize>)| {
-            let list = list.filter(|_| !is_null(block, at, row))?;
+            let list = if is_null(block, at, row) { None } else { list }?;
             Some(Search { row: row as u32, first: self.bounds[list], len: self.bounds[list + 1] - self.bounds[list] })
         };
         let searches = Vec::from_iter(lists.enumerate().filter_map(search));
