@@ -5,7 +5,8 @@ use super::logical::with_validated_text;
 use super::parquet_file::ParquetFile;
 use super::schema::map_types;
 use super::{KeptPages, NESTED_VALUES_AT_ONCE, ROW_BYTES_AT_ONCE, part_of_block};
-use arrow_array::{RecordBatch, RecordBatchReader, new_null_array};
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, RecordBatch, RecordBatchReader, make_array, new_null_array};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use arrow_select::concat::concat_batches;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, RowSelection, RowSelector};
@@ -160,7 +161,25 @@ impl ParquetRows {
     fn decode(&mut self) -> Result<Option<RecordBatch>, TableError> {
         self.charges.begin();
         let batch = guarded(FORMAT, || self.reader.next().transpose());
-        batch.map_err(|error| self.charges.take_refused().map_or(error, TableError::Memory))
+        let batch = batch.map_err(|error| self.charges.take_refused().map_or(error, TableError::Memory))?;
+        if batch.iter().flat_map(RecordBatch::columns).any(|column| splits_character(column)) {
+            return Err(invalid(FORMAT, "a page has text that is not UTF-8"));
+        }
+        Ok(batch)
+    }
+}
+
+/// Returns whether a string in `array` starts inside a UTF-8 character. In the delta encodings, the `parquet` crate
+/// validates only the concatenation of the strings.
+fn splits_character(array: &dyn Array) -> bool {
+    // The fifth byte of a view is the first of its string, or zero.
+    let is_continuation = |view: &u128| (*view >> 32) as u8 & 0xc0 == 0x80;
+    match array.data_type() {
+        DataType::Utf8View => array.as_string_view().views().iter().any(is_continuation),
+        ty if ty.is_nested() => {
+            array.to_data().child_data().iter().any(|own| splits_character(&make_array(own.clone())))
+        }
+        _ => false,
     }
 }
 
