@@ -68,7 +68,7 @@ pub use schema::{
     encode as encode_types, reads_as,
 };
 pub use statistics::{ColumnBounds, RowPredicate};
-pub use times::{StoredTime, has_whole_microseconds};
+pub use times::{StoredTime, has_whole_microseconds, unit_columns};
 pub use wide_keys::WideKeySearch;
 
 use quipu_spec::BLOCK_ROWS;

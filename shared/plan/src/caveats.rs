@@ -2,6 +2,7 @@
 //! caveats come from a file's schema or from the host program, and the job must be compiled to see whether it uses the
 //! columns.
 
+use crate::units::unit_warnings;
 use quipu_calc::program::{JobProgram, sort_column};
 use quipu_calc::render::OutputCell;
 use quipu_calc::table::columnar::period_columns;
@@ -31,7 +32,7 @@ pub struct ColumnCaveat {
 /// `keeps_types` says whether the job's output format preserves Arrow types.
 ///
 /// # Errors
-/// A caveat with `is_error` applies to the job.
+/// A caveat with `is_error` applies to the job, or a lookup compares times or durations in different units.
 pub fn column_warnings(
     spec: &JobSpec,
     known: &[ColumnCaveat],
@@ -39,8 +40,9 @@ pub fn column_warnings(
     limits: &FormulaLimits,
 ) -> Result<Vec<String>, ServiceError> {
     let caveats = [known, &schema_caveats(spec)].concat();
+    let units = unit_warnings(spec)?;
     if caveats.is_empty() {
-        return Ok(Vec::new());
+        return Ok(units);
     }
     let used = UsedColumns::new(spec, limits).unwrap_or_default();
     let applies = |caveat: &&ColumnCaveat| match &caveat.lookup {
@@ -56,7 +58,7 @@ pub fn column_warnings(
         }
         message => Ok(message),
     };
-    caveats.iter().filter(applies).map(warning).collect()
+    caveats.iter().filter(applies).map(warning).chain(units.into_iter().map(Ok)).collect()
 }
 
 /// Returns the caveats that can be detected from the schemas of the job's table and lookups.

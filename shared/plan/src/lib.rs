@@ -26,6 +26,7 @@ mod prepare;
 mod requests;
 mod resolve;
 mod shared;
+mod units;
 mod upload;
 mod variables;
 mod warnings;

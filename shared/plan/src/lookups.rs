@@ -3,13 +3,14 @@
 use crate::{JobTables, OpenTable, PlanError, TableOpener};
 use quipu_calc::lookup::{LoadedLookup, check_size, describe_table, with_lookup_options};
 use quipu_calc::table::ColumnRole;
+use quipu_calc::table::columnar::same_name;
 use quipu_calc::totals::{has_call_in_lookup_key, with_placeholders};
-use quipu_dataset::{TableUse, format_of_extension};
+use quipu_dataset::{TableUse, format_of_extension, words_of};
 use quipu_node::config::Config;
 use quipu_spec::dataset::PartLocation;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, JobSpec, TableFormat};
-use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
+use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable, OnMissing};
 use quipu_spec::query::TableSource;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -37,6 +38,9 @@ impl TableOpener {
     ) -> Result<OpenLookups, PlanError> {
         let mut opened = OpenLookups::new();
         for (name, source) in sources {
+            if spec.lookups.get(name).is_some_and(|own| own.join.missing == OnMissing::Error) && !is_read(spec, name) {
+                self.observer.advise(&format!("no formula reads the lookup {name}, so no row is checked for a match"));
+            }
             let unknown = || PlanError::new(Code::BadLookup, format!("the source {name} belongs to no lookup"));
             let lookup = spec.lookups.get_mut(name).ok_or_else(unknown)?;
             let mut table = self.open_lookup(source, input, &lookup.join)?;
@@ -207,6 +211,13 @@ impl TableOpener {
         let opened = spec.lookups.iter().filter_map(|(name, lookup)| Some((tables.lookups.get(name)?, &lookup.join)));
         opened.map(|(table, join)| self.load_lookup(table, join)).collect()
     }
+}
+
+/// Returns whether the job names the lookup `name`, or a column of it.
+fn is_read(spec: &JobSpec, name: &str) -> bool {
+    let sort_keys = spec.sort.iter().map(|key| key.column.clone());
+    let mut words = words_of(spec).into_iter().chain(sort_keys);
+    words.any(|word| word.split(['.', '[']).next().is_some_and(|first| same_name(first, name)))
 }
 
 /// The file of a lookup.

@@ -101,7 +101,7 @@ impl Format {
     pub fn for_text(self, what: &str) -> Result<Self, Failure> {
         match self {
             Self::Parquet | Self::Arrow => Err(Failure::usage(format!("{what} can't be written in a columnar format"))
-                .hint("rows of map, sweep and sample can; give -O json or csv")),
+                .hint("rows of map, sweep and sample can, and groups of --by; give -O json or csv")),
             Self::Chart | Self::Svg => Err(Failure::usage(format!("{what} can't be drawn"))
                 .hint("results of map, sweep and sample can; give -O json or csv")),
             text => Ok(text),

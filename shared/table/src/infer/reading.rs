@@ -362,6 +362,10 @@ impl Settled<'_> {
             reading.note = Some(format!(
                 "column {name:?} holds objects or arrays, which a formula can read only as {name}.KEY or {name}.0"
             ));
+            reading.order_doubt = Some(format!(
+                "column {name:?} holds objects or arrays, which are ordered as their JSON text, with [10] before [9]; \
+                 order by a value in it, such as {name}.KEY or {name}.0"
+            ));
         } else if filled == 0 {
             reading.note = self.has_rows.then(|| {
                 format!("column {name:?} is empty so far, and a string or a float, as the formula takes it; --types {name}=int says otherwise")

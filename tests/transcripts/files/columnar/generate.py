@@ -239,6 +239,28 @@ def drift() -> None:
         write(f"drift/units/p={p}/a.parquet", {"x": pa.array([count], pa.duration(unit))})
 
 
+def units() -> None:
+    waits = {"secs": pa.array([5, 1], pa.duration("s")), "Wait Ms": pa.array([1000, 1500], pa.duration("ms"))}
+    write("mixed-units/rows.parquet", waits | {"t": pa.array([time(9), time(17)], pa.time64("ns"))})
+    starts = pa.array([time(8), time(16)], pa.time64("us"))
+    ends = pa.array([time(16), time(23)], pa.time32("ms"))
+    write("mixed-units/shifts.parquet", {"t": starts, "end": ends, "shift": ["day", "late"]})
+    write("mixed-units/limits.parquet", {"secs": pa.array([1, 1000], pa.duration("s")), "cap": waits["Wait Ms"]})
+
+
+def damaged_pages() -> None:
+    halves = pa.array([b"a\xc3", b"\xa9b"]).view(pa.string())
+    long = pa.array([b"a" * 20 + b"\xc3", b"\xa9" + b"b" * 20]).view(pa.string())
+    columns = {"s": halves, "long": long, "l": pa.ListArray.from_arrays([0, 2, 2], halves)}
+    for encoding in ("DELTA_LENGTH_BYTE_ARRAY", "DELTA_BYTE_ARRAY"):
+        options = {"use_dictionary": False, "column_encoding": encoding, "store_schema": False}
+        write(f"damaged/{encoding.lower()}.parquet", columns, write_statistics=False, **options)
+    deltas = {"use_dictionary": False, "column_encoding": "DELTA_BINARY_PACKED", "compression": "none"}
+    write("damaged/varint.parquet", {"v": [0, 2**62, 0]}, write_statistics=False, store_schema=False, **deltas)
+    # The minimum delta, -2^62, becomes a varint without an end.
+    replace("damaged/varint.parquet", b"\xff" * 8 + b"\x7f\x40\0\0", b"\xff" * 12)
+
+
 if __name__ == "__main__":
     os.chdir(Path(__file__).parent)
     for step in (times, checksums, old_writers, big_endian, pairs, float32, encodings, copies, logical_types, metadata):
@@ -246,3 +268,5 @@ if __name__ == "__main__":
     drift()
     wide_keys()
     nested_zeros()
+    units()
+    damaged_pages()
