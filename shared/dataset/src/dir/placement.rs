@@ -1,5 +1,5 @@
 //! Keeps a commit from changing the wrong directory: the one beneath a partition's missing mount, or the partition of
-//! another dataset behind a symbolic link.
+//! this or another dataset behind a symbolic link.
 
 use super::layout::{absolute, enclosing_dirs, is_final_path, staged_path};
 use super::publish::one_per_directory;
@@ -84,6 +84,29 @@ impl DatasetDir {
     fn lacks(&self, path: &str) -> bool {
         let found = self.local_path(path).and_then(|path| self.dirs.metadata(&path));
         found.is_err_and(|error| error.kind() == ErrorKind::NotFound) && self.lacks_local_file(path)
+    }
+
+    /// Fails if `run` writes to a partition that is a symbolic link to another one, whose value its rows would get.
+    pub(crate) fn check_linked_partitions(&self, run: &DatasetRun) -> Result<(), DatasetError> {
+        let is_local = !is_url(&self.root) && !self.is_confined();
+        let Some(own) = is_local.then(|| resolved(&self.root)).flatten() else { return Ok(()) };
+        let written = run.files.iter().flat_map(|file| enclosing_dirs(directory_of(&file.path)));
+        for directory in BTreeSet::from_iter(written) {
+            if let Some(target) = resolved(&self.at(directory)).as_deref().and_then(|target| target.strip_prefix(&own))
+                && target != directory
+                && target.split_terminator('/').all(|name| name.contains('='))
+            {
+                return Err(DatasetError::InvalidData {
+                    message: format!(
+                        "{} is a link to {}, whose rows have other values",
+                        self.at(directory),
+                        self.at(target)
+                    ),
+                    hint: Some("nothing was committed; remove the link"),
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Fails if `run` would delete one of the `replaced` files through a symbolic link, and another dataset lists it.

@@ -25,7 +25,8 @@ impl StrayFile<'_> {
         let (cause, hint) = match self {
             Self::Moved(_) => (
                 "it was moved or copied from another partition",
-                "move it back, or remove the copy; then --set and --overwrite can change a partition's value",
+                "move it back, or remove the copy; if its directory is a symbolic link, remove only the link; then \
+                 --set and --overwrite can change a partition's value",
             ),
             Self::Replaced => (
                 "its rows were overwritten or aborted",

@@ -295,6 +295,7 @@ impl DatasetWriter {
             self.unless_read_failed(self.unite_text(&mut new)).map_err(|error| self.in_doubt(error))?;
             self.dir.track_mounts(&seen.manifest, &mut new).map_err(|error| self.in_doubt(error))?;
             if tries == 0 {
+                self.dir.check_linked_partitions(&self.run)?;
                 self.prepare(&inventory, &seen.manifest, nearby)?;
             }
             if self.mode.replaces_rows() && !self.may_count {
