@@ -3,8 +3,10 @@
 use crate::indexed::indexed_draws;
 use crate::ordering::{generated, row_variable};
 use crate::row_number::{ROW_NUMBER, bound_windows, reads_row_number};
+use arrow_schema::DataType;
 use quipu_formula::{Definitions, Formula, FormulaLimits, NameTable, NamedColumn, viewed_column};
 use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, TableSchema};
+use quipu_table::columnar::nested_types;
 use quipu_table::{arrow_schema, column_of, similar_column, words};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +16,17 @@ pub(crate) fn name_table(spec: &JobSpec) -> NameTable {
     let mut table = NameTable::default();
     if let JobKind::Map { schema, condition, .. } = &spec.kind {
         add_columns(&mut table, "", schema);
+        // Other nested values need no entry, because nothing adapts a formula to them.
+        for (name, _) in nested_types(schema, spec.formulas()).into_iter().filter(|(_, ty)| *ty == DataType::Float32) {
+            let (header, variable) = (name.to_owned(), name.to_owned());
+            table.add_column(NamedColumn {
+                header,
+                variable,
+                ty: ColumnType::Float,
+                has_text: false,
+                is_float32: true,
+            });
+        }
         table.set_condition(condition.as_deref());
     }
     generated(spec).chain(spec.over.iter().map(|axis| axis.name.as_str())).for_each(|name| table.declare(name));
@@ -42,7 +55,7 @@ pub fn add_columns(table: &mut NameTable, prefix: &str, schema: &TableSchema) {
     let stored = arrow_schema(schema).ok().flatten();
     for (index, column) in schema.columns.iter().enumerate() {
         let field = stored.as_ref().and_then(|stored| stored.fields().get(index));
-        let is_float32 = field.is_some_and(|field| *field.data_type() == arrow_schema::DataType::Float32);
+        let is_float32 = field.is_some_and(|field| *field.data_type() == DataType::Float32);
         table.add_column(NamedColumn {
             header: format!("{prefix}{}", column.name),
             variable: format!("{prefix}{}", column.variable),
@@ -70,7 +83,7 @@ pub fn set_variable(schema: &TableSchema, name: &str, formula: &str) -> String {
 /// Whether a table stores the column `variable` as 32-bit floats.
 pub(crate) fn is_float32(schema: &TableSchema, variable: &str) -> bool {
     let stored = arrow_schema(schema).ok().flatten().zip(column_of(schema, variable));
-    stored.is_some_and(|(stored, index)| *stored.field(index).data_type() == arrow_schema::DataType::Float32)
+    stored.is_some_and(|(stored, index)| *stored.field(index).data_type() == DataType::Float32)
 }
 
 /// Returns the name and text of each named formula of a job. Other formulas can refer to these by name.

@@ -57,7 +57,7 @@ pub use in_memory::{MemoryTable, packed_flags};
 pub use ipc_layout::is_arrow_stream;
 pub use logical::{enums_as_bytes, parquet_schemas, with_parquet_units};
 pub use metadata::{drop_row_metadata, output_losses, output_types, period_columns, united_types, with_categoricals};
-pub use nested::nested_variables;
+pub use nested::{nested_types, nested_variables};
 pub use packed::{Packing, ShardColumns, unpack};
 pub use projection::project_parquet;
 pub use quipu_pages::{Codec, KeptPages, Source};
@@ -68,7 +68,7 @@ pub use schema::{
     encode as encode_types, reads_as,
 };
 pub use statistics::{ColumnBounds, RowPredicate};
-pub use times::{StoredTime, has_whole_microseconds, unit_columns};
+pub use times::{StoredTime, has_whole_microseconds};
 pub use wide_keys::WideKeySearch;
 
 use quipu_spec::BLOCK_ROWS;

@@ -3,7 +3,7 @@
 use super::schema::{arrow_schema, check_conflict, default_type};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, OffsetSizeTrait, UInt64Array};
-use arrow_schema::{ArrowError, DataType, Field};
+use arrow_schema::{ArrowError, DataType, Field, Schema};
 use arrow_select::take::take;
 use quipu_spec::job::{ColumnType, TableSchema};
 use quipu_table_base::TableError;
@@ -21,17 +21,8 @@ pub fn nested_variables<'f>(
     formulas: impl Iterator<Item = &'f str>,
 ) -> Result<BTreeMap<&'f str, (usize, ColumnType)>, TableError> {
     let Some(types) = arrow_schema(schema)? else { return Ok(BTreeMap::new()) };
-    let columns: HashMap<&str, usize> = schema.columns.iter().map(|column| &*column.variable).zip(0..).collect();
-    let within = |word: &'f str| {
-        let (root, path) = word.split_at(word.find('.')?);
-        if columns.contains_key(word) {
-            return None;
-        }
-        let column = *columns.get(root)?;
-        Some((word, column, nested_field(types.field(column), path)?))
-    };
     let mut found = BTreeMap::new();
-    for (word, column, field) in formulas.flat_map(words).filter_map(within) {
+    for (word, column, field) in named_fields(schema, &types, formulas) {
         check_conflict(field)?;
         found.extend(default_type(field.data_type()).map(|ty| (word, (column, ty))));
     }
@@ -41,6 +32,30 @@ pub fn nested_variables<'f>(
         });
     }
     Ok(found)
+}
+
+/// Like [`nested_variables`], but returns each name with its stored type.
+pub fn nested_types<'f>(schema: &TableSchema, formulas: impl Iterator<Item = &'f str>) -> BTreeMap<&'f str, DataType> {
+    let mut dotted = formulas.filter(|text| words(text).any(|word| word.contains('.'))).peekable();
+    let Some(Ok(Some(types))) = dotted.peek().map(|_| arrow_schema(schema)) else { return BTreeMap::new() };
+    named_fields(schema, &types, dotted).map(|(word, _, field)| (word, field.data_type().clone())).collect()
+}
+
+/// Returns each dotted name in `formulas` that refers to a nested field, with the index of its column and that field.
+fn named_fields<'f, 't>(
+    schema: &'t TableSchema,
+    types: &'t Schema,
+    formulas: impl Iterator<Item = &'f str>,
+) -> impl Iterator<Item = (&'f str, usize, &'t Field)> {
+    let columns: HashMap<&str, usize> = schema.columns.iter().map(|column| &*column.variable).zip(0..).collect();
+    formulas.flat_map(words).filter_map(move |word| {
+        let (root, path) = word.split_at(word.find('.')?);
+        if columns.contains_key(word) {
+            return None;
+        }
+        let column = *columns.get(root)?;
+        Some((word, column, nested_field(types.field(column), path)?))
+    })
 }
 
 /// Returns the field at a path such as `.stops.0.lat`.

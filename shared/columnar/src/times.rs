@@ -1,4 +1,4 @@
-//! What formulas do not see of stored times: a timestamp's zone and nanoseconds, and the unit of a time or duration.
+//! The parts of a stored timestamp that formulas do not see: its time zone and its nanoseconds.
 
 use super::ColumnarFile;
 use super::nested::nested_field;
@@ -60,16 +60,6 @@ impl StoredTime {
         let name = known.as_deref().unwrap_or(zone);
         (!is_named).then(|| format!("{cause}; give the zone, as in month({variable}, {name:?})"))
     }
-}
-
-/// Returns the index and the unit of each column of times or durations. Formulas read these as ints that count the unit.
-pub fn unit_columns(schema: &TableSchema) -> Vec<(usize, TimeUnit)> {
-    let Ok(Some(types)) = arrow_schema(schema) else { return Vec::new() };
-    let unit = |index: usize| match types.field(index).data_type() {
-        DataType::Time32(unit) | DataType::Time64(unit) | DataType::Duration(unit) => Some((index, *unit)),
-        _ => None,
-    };
-    (0..types.fields().len()).filter_map(unit).collect()
 }
 
 /// Returns the IANA name of a time zone. A fixed UTC offset has an IANA name only if

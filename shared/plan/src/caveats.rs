@@ -40,7 +40,7 @@ pub fn column_warnings(
     limits: &FormulaLimits,
 ) -> Result<Vec<String>, ServiceError> {
     let caveats = [known, &schema_caveats(spec)].concat();
-    let units = unit_warnings(spec)?;
+    let units = unit_warnings(spec, limits)?;
     if caveats.is_empty() {
         return Ok(units);
     }

@@ -1,5 +1,6 @@
 //! Opens the tables of lookups, and adapts the types of their join keys to the job's input table.
 
+use crate::units::unit_warnings;
 use crate::{JobTables, OpenTable, PlanError, TableOpener};
 use quipu_calc::lookup::{LoadedLookup, check_size, describe_table, with_lookup_options};
 use quipu_calc::table::ColumnRole;
@@ -12,7 +13,7 @@ use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, JobSpec, TableFormat};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable, OnMissing};
 use quipu_spec::query::TableSource;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -37,13 +38,14 @@ impl TableOpener {
         input: Option<&TableSource>,
     ) -> Result<OpenLookups, PlanError> {
         let mut opened = OpenLookups::new();
+        let words = if sources.is_empty() { BTreeSet::new() } else { words_with_sort_keys(spec) };
         for (name, source) in sources {
-            if spec.lookups.get(name).is_some_and(|own| own.join.missing == OnMissing::Error) && !is_read(spec, name) {
-                self.observer.advise(&format!("no formula reads the lookup {name}, so no row is checked for a match"));
-            }
             let unknown = || PlanError::new(Code::BadLookup, format!("the source {name} belongs to no lookup"));
             let lookup = spec.lookups.get_mut(name).ok_or_else(unknown)?;
-            let mut table = self.open_lookup(source, input, &lookup.join)?;
+            if lookup.join.missing == OnMissing::Error && read_columns(&words, name).next().is_none() {
+                self.observer.advise(&format!("no formula reads the lookup {name}, so no row is checked for a match"));
+            }
+            let mut table = self.open_lookup(source, input, lookup_use(name, &lookup.join, &words))?;
             if input.is_none() {
                 self.warn_of_lookup(name, &table);
             }
@@ -64,14 +66,8 @@ impl TableOpener {
         &self,
         own: &TableSource,
         input: Option<&TableSource>,
-        join: &LookupJoin,
+        usage: TableUse,
     ) -> Result<OpenTable, PlanError> {
-        let usage = TableUse {
-            words: join.compared().map(|key| key.column.clone()).chain(join.to.clone()).collect(),
-            roles: join.keys.iter().map(|key| (key.column.to_lowercase(), [ColumnRole::Key].into())).collect(),
-            types_all: true,
-            ..TableUse::default()
-        };
         let has_number_format = |source: &TableSource| source.decimal.is_some() || source.thousands.is_some();
         let source = input.map_or_else(|| own.clone(), |input| self.inheriting(own.clone(), input));
         let table = self.open(&source, usage.clone()).map_err(|error| error.replacing("--types", "--lookup-types"))?;
@@ -153,6 +149,10 @@ impl TableOpener {
             return Ok(());
         }
         let limits = &self.limits.formula;
+        if unit_warnings(spec, limits).is_err() {
+            // The job will be refused, with the real cause.
+            return Ok(());
+        }
         if has_call_in_lookup_key(spec, limits) {
             // A key that calls a total or window function cannot be computed from the first rows alone.
             return Ok(());
@@ -213,11 +213,29 @@ impl TableOpener {
     }
 }
 
-/// Returns whether the job names the lookup `name`, or a column of it.
-fn is_read(spec: &JobSpec, name: &str) -> bool {
-    let sort_keys = spec.sort.iter().map(|key| key.column.clone());
-    let mut words = words_of(spec).into_iter().chain(sort_keys);
-    words.any(|word| word.split(['.', '[']).next().is_some_and(|first| same_name(first, name)))
+fn words_with_sort_keys(spec: &JobSpec) -> BTreeSet<String> {
+    words_of(spec).into_iter().chain(spec.sort.iter().map(|key| key.column.clone())).collect()
+}
+
+/// Returns the columns of the lookup `name` among a job's `words`. The lookup's name alone gives an empty string.
+fn read_columns<'w>(words: &'w BTreeSet<String>, name: &'w str) -> impl Iterator<Item = &'w str> {
+    let parts = words.iter().map(|word| word.split_once(['.', '[']).unwrap_or((word, "")));
+    parts.filter(|(lookup, _)| same_name(lookup, name)).map(|(_, column)| column)
+}
+
+/// Returns how a job with these `words` uses the table of its lookup `name`.
+pub(crate) fn lookup_use(name: &str, join: &LookupJoin, words: &BTreeSet<String>) -> TableUse {
+    let bounds = || join.as_of.iter().map(|key| &key.column).chain(&join.to);
+    let keys = || join.keys.iter().map(|key| &key.column);
+    let roles = keys().map(|key| (key, ColumnRole::Key)).chain(bounds().map(|bound| (bound, ColumnRole::Bounded)));
+    let values = read_columns(words, name).filter(|column| !column.is_empty()).map(str::to_owned);
+    TableUse {
+        words: keys().chain(bounds()).cloned().chain(values).collect(),
+        job_words: words.clone(),
+        roles: roles.map(|(column, role)| (column.to_lowercase(), [role].into())).collect(),
+        types_all: true,
+        ..TableUse::default()
+    }
 }
 
 /// The file of a lookup.

@@ -1,6 +1,7 @@
 //! Plans a query on a client. The client resolves and uploads the tables that the master cannot read, and leaves the
 //! other tables for the master to resolve.
 
+use crate::lookups::lookup_use;
 use crate::lower::limit_rows;
 use crate::resolve::ResolveHints;
 use crate::upload::UploadEnd;
@@ -23,6 +24,7 @@ use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec};
 use quipu_spec::lookup::LookupTable;
 use quipu_spec::query::{JobSources, Query, TableSource};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -272,10 +274,11 @@ impl Planner {
             }
             let confined =
                 TableOpener { storage: SharedStorage { folders: dirs, ..opener.storage.clone() }, ..opener.clone() };
+            let usage = |name: &String| lookup_use(name, &lookups[name].join, &BTreeSet::new());
             let is_in_place = |name: &String, source: &mut TableSource| {
                 source.shared
                     && source.paths.iter().all(|path| is_local(path))
-                    && match confined.open_lookup(source, shared.table.as_ref(), &lookups[name].join) {
+                    && match confined.open_lookup(source, shared.table.as_ref(), usage(name)) {
                         Ok(table) => table.local_file().is_some(),
                         Err(error) => error.kind() == ErrorKind::NotFound,
                     }

@@ -5,8 +5,8 @@ pub use quipu_columnar::{
     ChunkCopy, Codec, ColumnBounds, ColumnarFile, ColumnarReader, CopyTarget, Decode, KeptPages, MemoryTable, Packing,
     ROW_BYTES_AT_ONCE, RowPredicate, RowsRequest, ShardColumns, Source, StoredTime, WideKeySearch, arrow_schema,
     check_formula_inputs, check_text_output, default_type, drop_row_metadata, enums_as_bytes, fill,
-    has_whole_microseconds, is_arrow_stream, nested_variables, output_losses, packed_flags, part_of_block,
-    period_columns, reads_as, stored_type, unfolded_bytes, unit_columns, unpack, with_categoricals,
+    has_whole_microseconds, is_arrow_stream, nested_types, nested_variables, output_losses, packed_flags,
+    part_of_block, period_columns, reads_as, stored_type, unfolded_bytes, unpack, with_categoricals,
 };
 pub use quipu_table_base::same_name;
 

@@ -16,7 +16,7 @@ use quipu_calc::table::dataset::{
     respell_keys, respelled_keys, unite,
 };
 use quipu_calc::table::{
-    ColumnRole, INFER_ROWS_MAX, Inferred, RECORD_BYTES_MAX, TableError, TableWarning, is_positional,
+    ColumnRole, INFER_ROWS_MAX, Inferred, RECORD_BYTES_MAX, TableError, TableWarning, column_of, is_positional,
 };
 use quipu_spec::dataset::{PartLocation, directory_of};
 use quipu_spec::job::{ColumnType, Scalar, Spelling, TableColumn, TableFormat};
@@ -225,6 +225,7 @@ impl PartReader<'_> {
     ) -> Result<(), DatasetError> {
         let (usage, types) = (&self.options.usage, self.options.types_text());
         table.warn_of_widened_floats(&usage.roles, &usage.comparisons, &types);
+        table.warn_of_unpadded_times(&usage.comparisons, &types);
         if let (Some(dropped), false) = (&usage.copies_all_but, usage.types_all)
             && table.schema.format == TableFormat::Parquet
         {
@@ -299,8 +300,10 @@ impl PartReader<'_> {
         };
         for (index, mut search) in searches().into_iter().enumerate() {
             let key @ TableColumn { name, variable, .. } = &search.key;
+            // Only a whole column keeps its digits in `--unique`.
+            let is_nested = column_of(&table.schema, variable).is_none();
             let is_needed = usage.has(ColumnRole::Key, key)
-                && usage.evaluates(variable, name)
+                && (is_nested || usage.evaluates(variable, name))
                 && given_type(&types, name).is_none();
             if is_needed && count_failures(&mut search) > 0 {
                 // Search again, because the job itself reports only a file that stays unreadable.

@@ -114,6 +114,8 @@ pub struct TableUse {
     /// The `words` that occur only as a selected column or as a whole key of `unique` or `order_by`. These uses keep a
     /// column's nanoseconds.
     pub copied_words: BTreeSet<String>,
+    /// For a lookup's table, the identifiers in the job's formulas, which may name a time zone.
+    pub job_words: BTreeSet<String>,
     /// The lowercase names from `words` that the job uses other than as text or as group keys, or `None` if unknown.
     /// Only in these columns are numbers that are stored as text parsed as numbers.
     pub calculated: Option<BTreeSet<String>>,

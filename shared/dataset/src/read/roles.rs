@@ -7,7 +7,7 @@ use quipu_calc::ordering::{has_operator, is_computation};
 use quipu_calc::reduce::{aggregate_name, split_list};
 use quipu_calc::result_list::{key_names, with_complete_groups};
 use quipu_calc::syntax::unquoted;
-use quipu_calc::table::ColumnRole::{Calculated, Compared, Divided, Key, Matched, Picked, Sorted};
+use quipu_calc::table::ColumnRole::{Bounded, Calculated, Compared, Divided, Key, Matched, Picked, Sorted};
 use quipu_calc::table::{ColumnRole, ColumnRoles, similar_column, words};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Aggregate, ColumnType, Draw, JobKind, JobSpec, Reduction, SortKey};
@@ -131,7 +131,7 @@ impl<'j> RoleFinder<'j> {
                 let is_text = column.is_some_and(|column| column.ty == ColumnType::String);
                 finder.read(&key.on, "", &[Key].into_iter().chain((!is_text).then_some(Matched)).collect());
             }
-            lookup.join.as_of.iter().for_each(|key| finder.read(&key.on, "", &[Calculated].into()));
+            lookup.join.as_of.iter().for_each(|key| finder.read(&key.on, "", &[Calculated, Bounded].into()));
         }
         let output_roles =
             spec.sort.iter().map(|key| (&key.column, Sorted)).chain(partitions.iter().map(|name| (name, Key)));
@@ -211,7 +211,8 @@ impl<'j> RoleFinder<'j> {
             } else if is_text_use(before.trim_end(), after.trim_start()) {
                 Roles::new()
             } else {
-                [Calculated].into_iter().chain(is_divided.then_some(Divided)).collect()
+                let bounded = is_bounded(before, after).then_some(Bounded);
+                [Calculated].into_iter().chain(is_divided.then_some(Divided)).chain(bounded).collect()
             }
         };
         let mut calls: Vec<Range<usize>> = Vec::new();
@@ -258,6 +259,16 @@ fn calculates_with(text: &str, name: &str) -> bool {
     uses.any(|at| !is_text_use(text[..at].trim_end(), text[at + name.len()..].trim_start()))
 }
 
+/// Returns whether a name is an operand of `<`, `>` or `between`, given the formula text `before` and `after` it.
+fn is_bounded(before: &str, after: &str) -> bool {
+    const SIGNS: [char; 4] = ['<', '>', '≤', '≥'];
+    let is_between = |word: Option<&str>| word.is_some_and(|word| word.eq_ignore_ascii_case("between"));
+    (before.trim_end_matches('=').ends_with(SIGNS) && !before.ends_with("<>"))
+        || (after.starts_with(SIGNS) && !after.starts_with("<>"))
+        || is_between(before.split_whitespace().next_back())
+        || is_between(after.split_whitespace().find(|word| !word.eq_ignore_ascii_case("not")))
+}
+
 /// Returns whether a name is used as text, given the formula text `before` and `after` it. That is so if it is the
 /// argument of a text function or is compared with a string literal.
 fn is_text_use(before: &str, after: &str) -> bool {
@@ -290,6 +301,9 @@ mod tests {
             ("x + 1", vec![Calculated]),
             ("x / 2", vec![Calculated, Divided]),
             ("max(x)", vec![Compared]),
+            ("1 <= x", vec![Calculated, Bounded]),
+            ("x not between 1 and 2", vec![Calculated, Bounded]),
+            ("x <> 1", vec![Calculated]),
             ("max(x, 1)", vec![Calculated]),
             ("max(x) - 1", vec![Calculated, Compared]),
             ("distinct(x) * 2", vec![Picked, Key]),

@@ -24,7 +24,7 @@ impl PartReader<'_> {
             if !(is_nested || (self.is_named(column) && given_type(&types, &column.name).is_none())) {
                 continue;
             }
-            let mut texts = Vec::from_iter(time.zone_warning(words));
+            let mut texts = Vec::from_iter(time.zone_warning(&(words | &self.options.usage.job_words)));
             let mut evaluated = words.difference(&self.options.usage.copied_words);
             let is_cut = time.has_nanoseconds
                 && evaluated.any(|word| same_name(word, variable) || same_name(word, &column.name));

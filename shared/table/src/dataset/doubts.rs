@@ -80,6 +80,22 @@ impl Inferred {
         }
     }
 
+    /// Warns of each string column that is compared by order with a time such as `"9:00"`, which sorts after `"10:00"`.
+    pub fn warn_of_unpadded_times(&mut self, comparisons: &[LiteralComparison], types: &str) {
+        let is_unpadded = |text: &str| matches!(text.as_bytes(), [b'0'..=b'9', b':', b'0'..=b'5', b'0'..=b'9', ..]);
+        for own in comparisons.iter().filter(|own| own.is_text && own.order.is_ne() && is_unpadded(&own.literal)) {
+            let Some(column) = self.schema.columns.iter().find(|column| own.reads(column)) else { continue };
+            let (name, time) = (&column.variable, &own.literal);
+            if column.ty == ColumnType::String && given_type(types, &column.name).is_none() {
+                let text = format!(
+                    "column {name:?} is compared as text with {time:?}, which is after \"10:00\"; write \"0{time}\", or \
+                     confirm the text with --types {name}=string"
+                );
+                self.warnings.push(TableWarning { column: None, text });
+            }
+        }
+    }
+
     /// Makes the warning that a column's ints are read as floats apply to any job, if `is_rounded` accepts its header.
     pub fn confirm_rounding(&mut self, is_rounded: impl Fn(&str) -> bool) {
         for warning in self.warnings.iter_mut().filter(|warning| self.stored.roundings.contains(&warning.text)) {

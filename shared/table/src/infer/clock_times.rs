@@ -34,8 +34,9 @@ impl ClockTimes {
     }
 
     /// Returns a warning if the column `name` has only clock times, and sorting them as text may give the wrong order.
-    /// `filled` is the number of non-empty cells.
-    pub(super) fn order_doubt(&self, name: &str, filled: u64) -> Option<String> {
+    /// `filled` is the number of non-empty cells. If `is_bounded`, they are also compared with other times, whose hours
+    /// may have two digits.
+    pub(super) fn order_doubt(&self, name: &str, filled: u64, is_bounded: bool) -> Option<String> {
         if self.count != filled {
             return None;
         }
@@ -43,8 +44,9 @@ impl ClockTimes {
         let (example, formula) = if self.has_half_days {
             let pattern = if self.bytes_max > "12:00 AM".len() { "%I:%M:%S %p" } else { "%I:%M %p" };
             ("1:00 PM before 9:00 AM", format!("timestamp_parse(\"2000-01-01 \" + {name}, \"%F {pattern}\", \"UTC\")"))
-        } else if least < greatest {
-            ("10:00 before 9:00", format!("str::pad_left({name}, {}, \"0\")", self.bytes_max))
+        } else if least < greatest || (is_bounded && greatest == 1) {
+            let width = self.bytes_max + usize::from(greatest == 1);
+            ("10:00 before 9:00", format!("str::pad_left({name}, {width}, \"0\")"))
         } else {
             return None;
         };

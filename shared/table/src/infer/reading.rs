@@ -356,7 +356,12 @@ impl Settled<'_> {
             reading.warning =
                 Some(format!("column {name:?} has {twins}, which differ only in blanks; {fix} removes them"));
         }
-        reading.order_doubt = text_order_doubt(name, seen).or_else(|| seen.clock_times.order_doubt(name, filled));
+        let is_bounded = ColumnRole::Bounded.applies(&self.rules.roles, &reading.column);
+        let clock_doubt = seen.clock_times.order_doubt(name, filled, is_bounded);
+        if is_bounded && reading.warning.is_none() {
+            reading.warning.clone_from(&clock_doubt);
+        }
+        reading.order_doubt = text_order_doubt(name, seen).or(clock_doubt);
         let has_null_option = self.delimiter.is_some() || self.rules.is_sheet;
         if seen.nested > 0 {
             reading.note = Some(format!(

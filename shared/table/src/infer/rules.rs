@@ -36,6 +36,8 @@ pub enum ColumnRole {
     Key,
     /// A lookup compares the column with numeric keys.
     Matched,
+    /// The column is compared by order with other values, as by `<` or in an as-of lookup.
+    Bounded,
 }
 
 /// The roles of columns, by their lowercase names.

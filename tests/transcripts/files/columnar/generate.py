@@ -242,6 +242,12 @@ def drift() -> None:
 def units() -> None:
     waits = {"secs": pa.array([5, 1], pa.duration("s")), "Wait Ms": pa.array([1000, 1500], pa.duration("ms"))}
     write("mixed-units/rows.parquet", waits | {"t": pa.array([time(9), time(17)], pa.time64("ns"))})
+    small = pa.array([0.1, 0.7], pa.float32())
+    big = pa.array([Decimal(10**40 + 1), Decimal(10**40 + 2)], pa.decimal256(50, 0))
+    fields = pa.StructArray.from_arrays([*waits.values(), small, big], ["s", "ms", "f", "big"])
+    write("mixed-units/nested.parquet", {"id": [1, 2], "st": fields})
+    nanos = pa.array([1704065400000000001, 1704065400000000002], pa.timestamp("ns"))
+    write("mixed-units/events.parquet", {"id": [1, 2], "n": nanos, "z": nanos.cast(pa.timestamp("ms", "CET"), False)})
     starts = pa.array([time(8), time(16)], pa.time64("us"))
     ends = pa.array([time(16), time(23)], pa.time32("ms"))
     write("mixed-units/shifts.parquet", {"t": starts, "end": ends, "shift": ["day", "late"]})
