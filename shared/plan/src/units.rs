@@ -10,8 +10,8 @@ use quipu_calc::formula::Formula;
 use quipu_calc::formula::tree::{comparison_of, nodes_of, unwrapped};
 use quipu_calc::lookup::JoinColumns;
 use quipu_calc::ordering::{bare_key, formula_of, has_operator};
-use quipu_calc::table::arrow_schema;
 use quipu_calc::table::columnar::nested_types;
+use quipu_calc::table::{arrow_schema, similar_column};
 use quipu_spec::error::{Code, ErrorKind, ServiceError};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{JobKind, JobSpec, Reduction, TableSchema};
@@ -98,6 +98,10 @@ fn add_columns(found: &mut Measures, prefix: &str, schema: &TableSchema) {
     let Ok(Some(types)) = arrow_schema(schema) else { return };
     for (column, field) in schema.columns.iter().zip(types.fields()) {
         let Some(unit) = unit_of(field.data_type()) else { continue };
+        // Names are folded, so a column that differs from this one only in case would get its unit.
+        if similar_column(schema, &column.variable).is_none() {
+            continue;
+        }
         let measure = Measure { column: format!("{prefix}{}", column.variable), unit };
         for name in [column.name.trim(), &column.variable] {
             found.insert(format!("{prefix}{name}").to_lowercase(), measure.clone());
