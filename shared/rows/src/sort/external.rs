@@ -1,11 +1,13 @@
 //! A stable external merge sort, which keeps its runs in memory for as long as they fit.
 
 use super::merge::{RunMerge, RunPages};
+use super::page::{PackedPage, Page, column_types};
 use super::parts::{SortPart, sorted_rows};
 use super::rows::{SortRows, shortest_start};
 use super::space::SortSpace;
 use super::spill::SortFile;
 use crate::tasks::{OrderedTask, OrderedTasks};
+use arrow_schema::DataType;
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
@@ -19,16 +21,23 @@ const TASK_BYTES_MAX: usize = 192 << 20;
 const TASK_COPIES: usize = 3;
 /// The largest input of one run, which is chosen so that a column fits in the processor's cache.
 const RUN_BYTES_MAX: usize = 16 << 20;
+/// The largest input of a packed run. Only a large sort packs runs, and it gains more from merging fewer of them.
+const PACKED_RUN_BYTES_MAX: usize = 32 << 20;
 /// The smallest and the largest size of a page.
-const PAGE_BYTES: Range<usize> = 32 << 10..512 << 10;
+const PAGE_BYTES: Range<usize> = 32 << 10..256 << 10;
 /// The memory holds this many pages, within [`PAGE_BYTES`].
 const PAGES: usize = 2048;
 /// A page has at least this many bytes per column, so that most of its memory holds values.
 const COLUMN_PAGE_BYTES_MIN: usize = 1 << 10;
 /// A merge reads at least this many runs at once, whatever the memory.
 const MERGED_RUNS_MIN: usize = 16;
+/// A merge holds this many unpacked pages of a run: the current one, and one that a task still uses.
+const UNPACKED_PAGES: usize = 2;
 /// With a row limit, the sort collects twice the limit plus this many rows before it drops those beyond the limit.
 const SLACK_ROWS: usize = 4_096;
+/// A sort packs all further runs once it holds this much, or half of its memory for runs. Smaller sorts are faster
+/// without packing.
+const PLAIN_BYTES_MAX: usize = 1 << 30;
 
 /// The division of a sort's memory.
 #[derive(Clone, Copy)]
@@ -42,19 +51,22 @@ pub(crate) struct SortSizes {
     page_bytes: usize,
     /// The runs in memory, and the current page of each spilled run.
     held_bytes: usize,
+    /// Whether new runs are packed.
+    packs: bool,
 }
 
 impl SortSizes {
-    fn new(memory: usize, threads: usize) -> Self {
+    fn new(memory: usize, threads: usize, packs: bool) -> Self {
         let task_bytes = TASK_BYTES_MAX.min(memory / 3 * 2 / (threads + 1));
         let range_bytes = (task_bytes / TASK_COPIES).max(1);
         Self {
             memory,
             threads,
-            run_bytes: range_bytes.min(RUN_BYTES_MAX),
+            run_bytes: range_bytes.min(if packs { PACKED_RUN_BYTES_MAX } else { RUN_BYTES_MAX }),
             range_bytes,
             page_bytes: (memory / PAGES).clamp(PAGE_BYTES.start, PAGE_BYTES.end).min(range_bytes),
             held_bytes: memory - task_bytes * (threads + 1),
+            packs,
         }
     }
 }
@@ -62,22 +74,41 @@ impl SortSizes {
 /// A sorted run in memory.
 #[derive(Default)]
 struct MemoryRun {
-    pages: Vec<SortRows>,
+    pages: Vec<Page>,
     rows: usize,
+    /// The memory of the pages, including those that a merge unpacks.
     bytes: usize,
 }
 
 impl MemoryRun {
     /// Sorts `parts`, and divides the first `limit` rows into pages.
-    fn new(parts: &[SortPart], limit: usize, page_bytes: usize) -> io::Result<Self> {
+    fn new(parts: &[SortPart], limit: usize, sizes: SortSizes) -> io::Result<Self> {
         let (all, mut run) = (sorted_rows(parts, limit)?, Self::default());
-        let page_bytes = page_bytes.max(COLUMN_PAGE_BYTES_MIN * all.columns.len());
+        let page_bytes = sizes.page_bytes.max(COLUMN_PAGE_BYTES_MIN * all.columns.len());
         while run.rows < all.len() {
             let rows = shortest_start(run.rows..all.len(), &|rows| all.bytes(rows) >= page_bytes);
-            run.pages.push(all.slice(&rows));
+            let page = all.slice(&rows);
+            run.bytes += page.memory_bytes();
+            run.pages.push(Page::Plain(page));
             run.rows = rows.end;
         }
-        Ok(Self { bytes: run.pages.iter().map(SortRows::memory_bytes).sum(), ..run })
+        // A run of few pages stays plain, because a merge would unpack most of it at once.
+        if sizes.packs && run.pages.len() >= 2 * UNPACKED_PAGES {
+            run.pack(&column_types(&all));
+        }
+        Ok(run)
+    }
+
+    fn pack(&mut self, types: &Arc<[DataType]>) {
+        let mut buffer = Vec::new();
+        self.bytes = UNPACKED_PAGES * self.bytes / self.pages.len();
+        for page in &mut self.pages {
+            if let Page::Plain(rows) = page {
+                let packed = PackedPage::new(rows, types.clone(), &mut buffer);
+                self.bytes += packed.bytes.len();
+                *page = Page::Packed(packed);
+            }
+        }
     }
 
     fn into_pages(self) -> RunPages {
@@ -102,16 +133,16 @@ impl ExternalSort {
     /// Creates a sort that keeps the first `limit` rows in key order.
     pub(crate) fn new(limit: usize, space: Box<dyn SortSpace>) -> Self {
         let memory = space.memory_bytes();
-        let sizes = SortSizes::new(memory, space.threads().min(memory / THREAD_BYTES_MIN).max(1));
+        let sizes = SortSizes::new(memory, space.threads().min(memory / THREAD_BYTES_MIN).max(1), false);
         let sorting = OrderedTasks::new(sizes.threads);
         Self { sizes, limit, threshold: None, space, file: None, spilled: Vec::new(), held: VecDeque::new(), sorting }
     }
 
     /// Adds the rows that `input` returns: at least one part, and about [`SortSizes::run_bytes`] in all.
     pub(crate) fn push(&mut self, input: OrderedTask<Vec<SortRows>>) -> io::Result<()> {
-        self.sizes = SortSizes::new(self.sizes.memory.min(self.space.memory_bytes()), self.sizes.threads);
-        let (limit, page_bytes) = (self.limit, self.sizes.page_bytes);
-        let threshold = self.threshold.clone();
+        let packs = self.sizes.packs || self.held_bytes() >= PLAIN_BYTES_MAX.min(self.sizes.held_bytes / 2);
+        self.sizes = SortSizes::new(self.sizes.memory.min(self.space.memory_bytes()), self.sizes.threads, packs);
+        let (limit, sizes, threshold) = (self.limit, self.sizes, self.threshold.clone());
         let sorted = self.sorting.push(Box::new(move || {
             let mut parts = input()?;
             if let Some(threshold) = threshold {
@@ -119,7 +150,7 @@ impl ExternalSort {
                     *part = part.before(&threshold)?;
                 }
             }
-            MemoryRun::new(&Vec::from_iter(parts.into_iter().map(SortPart::from)), limit, page_bytes)
+            MemoryRun::new(&Vec::from_iter(parts.into_iter().map(SortPart::from)), limit, sizes)
         }))?;
         sorted.map_or(Ok(()), |run| self.hold(run))
     }
@@ -157,9 +188,9 @@ impl ExternalSort {
         self.held.iter().map(|run| run.bytes).sum()
     }
 
-    /// Returns the memory for merging this many spilled runs: the current page of each, and one that a task still uses.
+    /// Returns the memory for merging this many spilled runs.
     fn merge_bytes(&self, runs: usize) -> usize {
-        2 * runs * self.file.as_ref().map_or(0, SortFile::mean_page_bytes)
+        UNPACKED_PAGES * runs * self.file.as_ref().map_or(0, SortFile::mean_page_bytes)
     }
 
     /// Returns the memory that the final merge needs for the spilled runs, or `None` if that is too much to keep other
@@ -182,7 +213,7 @@ impl ExternalSort {
                 sort.held.push_back(range);
                 Ok(())
             })?;
-            let last_page = self.held.back().and_then(|run| run.pages.last());
+            let last_page = self.held.back().and_then(|run| run.pages.last()).map(Page::rows).transpose()?;
             self.threshold = last_page.map(|page| page.keys.value(page.len() - 1).into());
         }
         // Once many runs are spilled, further ones are merged first, so that their number grows slowly.
@@ -243,10 +274,10 @@ impl ExternalSort {
         runs: Vec<RunPages>,
         emit: &mut dyn FnMut(&mut Self, MemoryRun) -> io::Result<()>,
     ) -> io::Result<()> {
-        let SortSizes { run_bytes, page_bytes, .. } = self.sizes;
+        let sizes = self.sizes;
         let mut merge = RunMerge::new(runs, self.file.as_ref(), self.limit)?;
-        while let Some(parts) = merge.next_range(usize::MAX, run_bytes, self.file.as_ref())? {
-            if let Some(range) = self.sorting.push(Box::new(move || MemoryRun::new(&parts, usize::MAX, page_bytes)))? {
+        while let Some(parts) = merge.next_range(usize::MAX, sizes.run_bytes, self.file.as_ref())? {
+            if let Some(range) = self.sorting.push(Box::new(move || MemoryRun::new(&parts, usize::MAX, sizes)))? {
                 emit(self, range)?;
             }
         }
@@ -261,10 +292,12 @@ impl ExternalSort {
     }
 
     fn write(&mut self, run: MemoryRun) -> io::Result<()> {
-        let Some(sample) = run.pages.first() else { return Ok(()) };
+        if run.pages.is_empty() {
+            return Ok(());
+        }
         let file = match &mut self.file {
             Some(file) => file,
-            none => none.insert(SortFile::new(sample, &mut *self.space)?),
+            none => none.insert(SortFile::new(&mut *self.space)?),
         };
         file.write(run.pages, self.sizes.threads, &mut *self.space)
     }
@@ -323,6 +356,25 @@ mod tests {
                 let expected = expected.iter().take(limit);
                 assert!(values.iter().eq(expected), "{count} keys of {key_bytes} bytes, {limit}, {memory_bytes}");
             }
+        }
+    }
+
+    #[test]
+    fn packed_runs_stay_in_memory_and_spill_when_it_is_full() {
+        // With its key and offset, a row takes 116 bytes, and few when it is packed.
+        let key = |n: &u32| [vec![7; 100], (n % 1000 * 7919 % 1009).to_be_bytes().to_vec()].concat();
+        for (count, limit, spills) in
+            [(40_000, usize::MAX, false), (40_000, 15_000, false), (400_000, usize::MAX, true)]
+        {
+            let mut numbers = Vec::from_iter(0..count);
+            let mut sort = ExternalSort::new(limit, Box::new(ClientSpace::fixed(12 << 20, 1)));
+            numbers.chunks(8000).for_each(|run| push(&mut sort, run, key).unwrap());
+            assert!(count as usize * 116 > sort.sizes.held_bytes);
+            assert!(sort.sizes.packs);
+            assert_eq!(sort.file.is_some(), spills, "{count} rows, {limit}");
+            numbers.sort_by_cached_key(key);
+            numbers.truncate(limit);
+            assert!(sorted_values(sort) == numbers, "{count} rows, {limit}");
         }
     }
 

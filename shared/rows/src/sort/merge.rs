@@ -4,6 +4,7 @@
 //! All rows of that chunk are among the next `k * step` rows in sort order. `step` shrinks as the range fills, down to
 //! one row.
 
+use super::page::Page;
 use super::parts::SortPart;
 use super::rows::{SortRows, shortest_start};
 use super::spill::SortFile;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 
 /// The remaining pages of a sorted run. A page has at least one row.
 pub(super) enum RunPages {
-    Held(std::vec::IntoIter<SortRows>),
+    Held(std::vec::IntoIter<Page>),
     /// A range of bytes in the [`SortFile`].
     Spilled(Range<u64>),
 }
@@ -23,7 +24,7 @@ pub(super) enum RunPages {
 impl RunPages {
     fn next(&mut self, file: Option<&SortFile>) -> io::Result<Option<SortRows>> {
         match self {
-            Self::Held(pages) => Ok(pages.next()),
+            Self::Held(pages) => pages.next().map(|page| page.rows()).transpose(),
             Self::Spilled(bytes) if bytes.is_empty() => Ok(None),
             Self::Spilled(bytes) => file.ok_or(io::ErrorKind::NotFound)?.read(bytes).map(Some),
         }

@@ -10,6 +10,7 @@ mod external;
 mod keys;
 mod merge;
 mod packing;
+mod page;
 mod parts;
 mod radix;
 mod rows;

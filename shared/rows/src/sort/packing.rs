@@ -1,4 +1,4 @@
-//! Compresses [flat](super::is_flat) columns for a sort's temporary file, at about the cost of copying them.
+//! Compresses [flat](super::is_flat) columns for a sort's memory and temporary file, at about the cost of copying them.
 //!
 //! Integers keep only the bytes of their distance from the smallest one. Floats with few decimal places are scaled to
 //! integers. Strings are their lengths, followed by their bytes as an LZ4 block. Other values are copied.
@@ -8,6 +8,7 @@ use arrow_array::types::{BinaryType, ByteArrayType, LargeBinaryType, LargeUtf8Ty
 use arrow_array::{Array, ArrayRef, BooleanArray, GenericByteArray, make_array, new_empty_array};
 use arrow_buffer::{ArrowNativeType, BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
 use arrow_schema::DataType;
+use multiversion::multiversion;
 use std::io;
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ const DECIMAL_SCALES: [f64; 7] = [1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6];
 const ROUNDER: f64 = (3_u64 << 51) as f64;
 
 /// Appends a column to `out`.
+#[multiversion(targets("x86_64+avx2"))]
 pub(super) fn pack(column: &dyn Array, out: &mut Vec<u8>) {
     let (data, rows) = (column.to_data(), column.len());
     out.push(data.nulls().is_some().into());
@@ -47,6 +49,7 @@ fn pack_bits(bits: &BooleanBuffer, out: &mut Vec<u8>) {
     out.extend_from_slice(&bits.sliced()[..bits.len().div_ceil(8)]);
 }
 
+#[inline(always)]
 fn pack_integers(values: impl ExactSizeIterator<Item = i64> + Clone, out: &mut Vec<u8>) {
     let (min, max) = values.clone().fold((i64::MAX, i64::MIN), |(min, max), value| (min.min(value), max.max(value)));
     let width = WORD_BYTES - max.abs_diff(min).leading_zeros() as usize / 8;
@@ -65,14 +68,17 @@ fn unscaled(integer: i64, scale: f64) -> f64 {
     (f64::from_bits(integer.cast_unsigned()) - ROUNDER) / scale
 }
 
+#[inline(always)]
 fn pack_floats(values: &[f64], out: &mut Vec<u8>) {
     let scaled = |value: f64, scale: f64| (value * scale + ROUNDER).to_bits().cast_signed();
     // A NaN is never scaled, because arithmetic need not preserve its bits.
     let is_exact = |value: f64, scale| {
         let restored = unscaled(scaled(value, scale), scale);
-        restored == value && restored.to_bits() == value.to_bits()
+        (restored == value) & (restored.to_bits() == value.to_bits())
     };
-    let places = DECIMAL_SCALES.iter().position(|scale| values.iter().all(|value| is_exact(*value, *scale)));
+    // Within a chunk there is no branch, so that the divisions are vectorised.
+    let are_exact = |chunk: &[f64], scale| chunk.iter().fold(true, |all, value| all & is_exact(*value, scale));
+    let places = DECIMAL_SCALES.iter().position(|scale| values.chunks(64).all(|chunk| are_exact(chunk, *scale)));
     out.push(places.unwrap_or(DECIMAL_SCALES.len()) as u8);
     match places {
         Some(places) => pack_integers(values.iter().map(|value| scaled(*value, DECIMAL_SCALES[places])), out),
@@ -151,7 +157,7 @@ impl<'a> PackedColumns<'a> {
 }
 
 #[inline]
-pub(super) fn first_word(bytes: &[u8]) -> u64 {
+fn first_word(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(*bytes.first_chunk().expect("a word is left"))
 }
 

@@ -111,14 +111,25 @@ fn scattered<T: ArrowNativeType>(
     column: usize,
     mut positions: &[u32],
 ) -> Result<ArrayRef, ArrowError> {
+    const LINE_BYTES: usize = 64;
+    const PREFETCH_LINES: usize = 16;
     let count = positions.len();
     let (mut values, mut valid) = (vec![T::default(); count], vec![u8::MAX; count.div_ceil(8)]);
-    for SortPart { page, rows } in parts {
-        let (own, array) = (&positions[..rows.len()], page.columns[column].as_ref());
-        for (position, value) in own.iter().zip(&primitive_values(array).typed_data::<T>()[rows.clone()]) {
+    // The parts are short and not in the cache. All are located first, so that those misses overlap.
+    let sources = Vec::from_iter(parts.iter().map(|SortPart { page, rows }| {
+        let array = page.columns[column].as_ref();
+        (&primitive_values(array).typed_data::<T>()[rows.clone()], array.nulls(), rows)
+    }));
+    for (index, (source, nulls, rows)) in sources.iter().enumerate() {
+        if let Some((next, ..)) = sources.get(index + 1) {
+            let lines = next.chunks(LINE_BYTES / size_of::<T>()).take(PREFETCH_LINES);
+            lines.for_each(|line| prefetch_line(line.as_ptr().addr()));
+        }
+        let own = &positions[..rows.len()];
+        for (position, value) in own.iter().zip(*source) {
             values[*position as usize] = *value;
         }
-        if let Some(nulls) = array.nulls() {
+        if let Some(nulls) = nulls {
             let is_null = !&nulls.inner().slice(rows.start, rows.len());
             is_null.set_indices().for_each(|row| unset_bit(&mut valid, own[row] as usize));
         }
