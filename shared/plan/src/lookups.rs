@@ -223,6 +223,11 @@ fn read_columns<'w>(words: &'w BTreeSet<String>, name: &'w str) -> impl Iterator
     parts.filter(|(lookup, _)| same_name(lookup, name)).map(|(_, column)| column)
 }
 
+/// Returns whether the job reads the lookup `name`.
+pub(crate) fn is_read(spec: &JobSpec, name: &str) -> bool {
+    read_columns(&words_with_sort_keys(spec), name).next().is_some()
+}
+
 /// Returns how a job with these `words` uses the table of its lookup `name`.
 pub(crate) fn lookup_use(name: &str, join: &LookupJoin, words: &BTreeSet<String>) -> TableUse {
     let bounds = || join.as_of.iter().map(|key| &key.column).chain(&join.to);

@@ -4,6 +4,7 @@
 //! A value keeps the unit of its column through sums, selections and named formulas. Any other operation, such as a
 //! multiplication, gives a value without a unit, which fits every other.
 
+use crate::lookups::is_read;
 use arrow_schema::{DataType, TimeUnit};
 use evalexpr::{Node, Operator};
 use quipu_calc::formula::Formula;
@@ -16,7 +17,7 @@ use quipu_spec::error::{Code, ErrorKind, ServiceError};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{JobKind, JobSpec, Reduction, TableSchema};
 use quipu_spec::lookup::LookupJoin;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::{ptr, slice};
 
 /// The functions whose arguments and result have one unit.
@@ -40,7 +41,7 @@ type Measures = HashMap<String, Measure>;
 /// Returns a warning for each formula that combines two units.
 ///
 /// # Errors
-/// A lookup compares keys in different units.
+/// A lookup that the job reads compares keys in different units.
 pub(crate) fn unit_warnings(spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<String>, ServiceError> {
     let columns = stored_measures(spec);
     if BTreeSet::from_iter(columns.values().map(|own| own.unit)).len() < 2 {
@@ -48,7 +49,9 @@ pub(crate) fn unit_warnings(spec: &JobSpec, limits: &FormulaLimits) -> Result<Ve
     }
     let units = JobUnits::new(spec, &columns, limits);
     for (name, lookup) in &spec.lookups {
-        if let Some(problem) = units.join_problem(name, &lookup.join) {
+        if let Some(problem) = units.join_problem(name, &lookup.join)
+            && is_read(spec, name)
+        {
             let error = ServiceError::new(Code::BadLookup, format!("lookup {name}: {problem}"));
             return Err(error.with_kind(ErrorKind::Usage));
         }
@@ -165,12 +168,15 @@ impl<'a> JobUnits<'a> {
         let Ok(formula) = Formula::parse(text, self.limits) else { return FormulaUnits::default() };
         let (root, mut conflict) = (formula.tree().root(), None);
         let mut measures = HashMap::<*const Node, &Measure>::new();
+        let scaled = HashSet::<*const Node>::from_iter(nodes_of(root).flat_map(scaled_quotient).map(ptr::from_ref));
         // In this order, a node follows its operands.
         for node in Vec::from_iter(nodes_of(root)).into_iter().rev() {
             let (operands, keeps_unit) = alike_operands(node);
             let mut known = operands.iter().filter_map(|operand| measures.get(&ptr::from_ref(operand)).copied());
             let first = known.next();
-            if let Some((one, other)) = first.and_then(|one| Some((one, known.find(|other| other.unit != one.unit)?))) {
+            if let Some((one, other)) = first.and_then(|one| Some((one, known.find(|other| other.unit != one.unit)?)))
+                && !scaled.contains(&ptr::from_ref(node))
+            {
                 conflict = Some([one.clone(), other.clone()]);
             }
             let own = match node.operator() {
@@ -219,6 +225,18 @@ fn alike_operands(node: &Node) -> (&[Node], bool) {
         (operator, operands) if comparison_of(operator).is_some() => (operands, false),
         _ => (&[], false),
     }
+}
+
+/// Returns the quotient that `node` multiplies or divides by a power of 1,000, which is taken for a conversion of units.
+fn scaled_quotient(node: &Node) -> Option<&Node> {
+    let is_factor = |node: &Node| match node.operator() {
+        Operator::Const { value } => value.as_number().is_ok_and(|factor| [1e3, 1e6, 1e9].contains(&factor)),
+        _ => false,
+    };
+    let (Operator::Mul | Operator::Div, [left, right]) = (node.operator(), node.children()) else { return None };
+    let (left, right) = (unwrapped(left), unwrapped(right));
+    let other = if is_factor(right) { left } else { is_factor(left).then_some(right)? };
+    (*other.operator() == Operator::Div).then_some(other)
 }
 
 /// Returns the name of a unit, and its length in nanoseconds.
