@@ -50,6 +50,9 @@ pub(crate) struct DatasetRun {
     /// delimiter is a comma, and after a commit by an earlier release.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) spellings: BTreeMap<String, Spelling>,
+    /// The Arrow type of each column of durations in text files, which hold them as ints without a unit.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) durations: BTreeMap<String, String>,
     /// Digests of the run's job and input. They distinguish a repeat of the same job from a different job with the same
     /// idempotency key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -127,6 +127,7 @@ impl DatasetWriter {
         if self.mode == CommitMode::OverwritePartitions {
             self.check_partitions(&run, &new)?;
         }
+        self.check_durations(&run, &new)?;
         // Leave `ENUM` columns that were written as binary out of `columns`, because binary columns have no formula
         // type.
         let is_bytes = |ty: &String| matches!(ty.as_str(), "Binary" | "LargeBinary" | "BinaryView");

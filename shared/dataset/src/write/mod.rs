@@ -333,6 +333,7 @@ impl DatasetWriter {
             columns: BTreeMap::new(),
             fingerprint: repeat::fingerprint(&spec, &origin, (mode, &options.partition_by), read.is_some()),
             spellings: BTreeMap::new(),
+            durations: BTreeMap::new(),
             directory: None,
             is_deletion: false,
             files: Vec::new(),
@@ -431,6 +432,9 @@ impl DatasetWriter {
     fn plan_columns(&mut self) {
         let program = typed_program(&self.spec, &self.limits);
         self.run.columns = self.planned_types(program.as_ref());
+        if self.splitter.format != RowFormat::Parquet {
+            self.run.durations = program.as_ref().and_then(text_types::duration_types).unwrap_or_default();
+        }
         self.run.spellings = program.map(|program| self.planned_spellings(&program)).unwrap_or_default();
     }
 

@@ -4,14 +4,18 @@
 //! The manifest records each run's column types. A column without values is compatible with any type, but only the
 //! files show whether a column is empty, so they are read if the recorded types conflict.
 
-use super::DatasetWriter;
 use super::run_files::infer_written;
+use super::split::{schema_of, type_name};
+use super::{DatasetWriter, empty_results};
 use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
+use arrow_schema::DataType;
+use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::common_text_type;
 use quipu_calc::table::{INFER_ROWS_MAX, InferOptions, read_sample};
 use quipu_spec::job::{ColumnType, JobKind, RowFormat, TableColumn};
+use std::collections::BTreeMap;
 
 /// The maximum number of a run's files that are sampled to find out whether a column has any value.
 const FILES_READ_MAX: usize = 8;
@@ -59,6 +63,20 @@ impl DatasetWriter {
         Ok(())
     }
 
+    /// Fails if `run` has durations in another unit than a run in `kept`. Readers could not tell their ints apart.
+    pub(super) fn check_durations(&self, run: &DatasetRun, kept: &Manifest) -> Result<(), DatasetError> {
+        let stored = kept.runs.iter().filter(|old| old.has_rows() && run.has_rows()).flat_map(|old| &old.durations);
+        for (name, old) in stored {
+            if let Some((_, new)) = run.durations.iter().find(|(own, new)| same_name(own, name) && *new != old) {
+                return Err(self.refusal(
+                    &format!("whose column {name:?} is {old}, and not {new}"),
+                    "nothing was appended; text has durations as ints, so convert them to the dataset's unit in --set",
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether `column` has a non-null value in the sampled first rows of the run's files, staged or published.
     fn has_values(&self, run: &DatasetRun, column: &str, options: InferOptions) -> bool {
         for file in run.files.iter().filter(|file| file.rows > 0).take(FILES_READ_MAX) {
@@ -73,6 +91,13 @@ impl DatasetWriter {
         }
         false
     }
+}
+
+/// Returns the Arrow type of each column of durations that `program` writes.
+pub(super) fn duration_types(program: &JobProgram) -> Option<BTreeMap<String, String>> {
+    let schema = schema_of(&empty_results(program).ok()?).ok()?;
+    let durations = schema.fields().iter().filter(|field| matches!(field.data_type(), DataType::Duration(_)));
+    Some(durations.map(|field| (field.name().clone(), type_name(field.data_type()))).collect())
 }
 
 /// Returns the name of the type that `run` recorded for `column`.
