@@ -131,7 +131,7 @@ impl RejectOptions {
 }
 
 /// Fails if the file `rejects` would replace the job's output or one of its inputs, and warns if a dataset's readers
-/// would read it. Returns whether it is in the output's directory.
+/// or a later run would read it. Returns whether it is in the output's directory.
 fn check_location(
     session: &Session,
     rejects: &Path,
@@ -151,6 +151,11 @@ fn check_location(
     if is_table && below.is_some_and(|below| !below.iter().any(|name| name.to_string_lossy().starts_with(['_', '.']))) {
         session.ui.warn(&format!(
             "{} is inside the output dataset, whose readers would get its rows too; write the rejects outside it",
+            rejects.display()
+        ));
+    } else if is_table && tables.table.as_ref().is_some_and(|table| table.would_select(&rejects.to_string_lossy())) {
+        session.ui.warn(&format!(
+            "{} is among the input's files, so a later run would read the rejects as rows; write them elsewhere",
             rejects.display()
         ));
     } else {

@@ -1,7 +1,7 @@
 //! An output file that appears complete or not at all.
 
 use crate::dir::CommittedFiles;
-use crate::dir::layout::MANIFEST;
+use crate::dir::layout::{LOCK, MANIFEST};
 use crate::error::{DatasetError, is_storage_failure};
 #[cfg(target_os = "linux")]
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -148,10 +148,10 @@ fn open_descriptor(path: &Path) -> Option<io::Result<File>> {
     })
 }
 
-/// Fails if the output file or object `name` would replace a dataset's manifest, or one of its data files.
+/// Fails if the output file or object `name` would replace a dataset's manifest, its lock, or one of its data files.
 pub(crate) fn refuse_dataset_file(name: &str, stores: &Arc<ObjectStores>) -> Result<(), DatasetError> {
     let is_listed = || matches!(CommittedFiles::new(stores).has(name), Ok(Some(true)));
-    if Path::new(name).ends_with(MANIFEST) || (run_of(name).is_some() && is_listed()) {
+    if [MANIFEST, LOCK].iter().any(|own| Path::new(name).ends_with(own)) || (run_of(name).is_some() && is_listed()) {
         return Err(DatasetError::InvalidOptions {
             message: format!("{name} is part of a dataset, and cannot be replaced alone"),
             hint: Some("name another file, or write to the dataset's directory with --overwrite or --append"),

@@ -9,7 +9,7 @@ use quipu_calc::lookup::LOOKUPS_MAX;
 use quipu_calc::lower::{no_input, no_lookup_table, no_schema};
 use quipu_calc::program::CompileError;
 use quipu_calc::totals::{bound_total, has_earlier_pass};
-use quipu_dataset::{Cancel, SharedStorage, try_listings};
+use quipu_dataset::{Cancel, DatasetVersion, SharedStorage, try_listings};
 use quipu_node::config::{Config, LimitsConfig};
 use quipu_node::files::{SharedDirs, revalidate};
 use quipu_node::objects::{ObjectStores, SharedUrls};
@@ -161,6 +161,11 @@ pub fn resolve_shared(spec: &mut JobSpec, access: &TableAccess) -> Result<Vec<St
         }
     }
     opener.fit_sink(&mut resolved, &tables);
+    if let (Some(sink), Some(read)) = (&resolved.sink, &mut resolved.output_read)
+        && let Some(named) = DatasetVersion::named_read(tables.versions(), &sink.folder, &opener.storage.folders)
+    {
+        *read = named;
+    }
     if !sources.is_points {
         let mut config = Config::default();
         (config.worker.slots, config.worker.memory_bytes_max) = (1, PROBE_BYTES_MAX);

@@ -206,8 +206,13 @@ impl DatasetRead {
             }
             _ => {}
         }
+        Self::from_paths(paths.into_iter().filter_map(|path| path.strip_prefix(dir)))
+    }
+
+    /// Returns what a job reads of a dataset in which its files have these relative paths, if runs wrote any of them.
+    pub fn from_paths<'p>(paths: impl Iterator<Item = &'p str>) -> Option<Self> {
         let mut read = Self::default();
-        for path in paths.into_iter().filter_map(|path| path.strip_prefix(dir)) {
+        for path in paths {
             if let Some(run) = run_of(path) {
                 read.runs.insert(run.to_owned());
                 read.partitions.insert(directory_of(path).to_owned());

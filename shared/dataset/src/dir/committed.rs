@@ -138,6 +138,11 @@ impl CommittedFiles {
         Ok(found)
     }
 
+    /// Returns the root of the dataset in which [`Self::has`] has found the file at the absolute `path`.
+    pub(crate) fn root_of<'p>(&self, path: &'p str) -> Option<&'p str> {
+        dataset_dirs(path).into_iter().rev().find(|root| self.used.contains(*root))
+    }
+
     /// Counts the dataset at `root` as read, although the files that a pattern selects in it may all be skipped.
     pub(crate) fn note_skipped(&mut self, root: &str) {
         self.skipped.insert(root.to_owned());

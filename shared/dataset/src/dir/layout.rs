@@ -11,7 +11,7 @@ use quipu_spec::dataset::{NO_VALUE, directory_of, run_of};
 /// name starts with an underscore.
 pub const PRIVATE_DIR: &str = "_quipu/";
 pub(crate) const MANIFEST: &str = "_quipu/manifest.json";
-pub(super) const LOCK: &str = "_quipu/lock";
+pub(crate) const LOCK: &str = "_quipu/lock";
 
 /// Returns the path of a run's private file, relative to its dataset. The file is removed once the run has ended.
 pub fn private_path(run: &str, name: &str) -> String {

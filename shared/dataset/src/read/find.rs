@@ -195,16 +195,21 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
     }
     let is_one = matches!(listings[..], [InputFiles::Named(_)]);
     // Read the manifests only after all listings, so that they include the run of every published file that was listed.
-    let (mut files, mut snapshot) = (Vec::new(), DatasetSnapshot::new(storage));
+    let (mut files, mut named, mut snapshot) = (Vec::new(), Vec::new(), DatasetSnapshot::new(storage));
     for (input, found) in inputs.iter().zip(listings) {
         match found {
             InputFiles::Named(file) => {
                 // A file that the user names directly is read even if no manifest lists it. This call only records the
                 // version and column types of the file's dataset.
-                if let Err(error) = snapshot.manifests.has(&file.name)
-                    && error.is_storage_failure()
-                {
-                    return Err(error);
+                match snapshot.manifests.has(&file.name) {
+                    Ok(Some(true)) => {
+                        let path = absolute(&file.name);
+                        named.extend(
+                            snapshot.manifests.root_of(&path).map(|root| DatasetVersion::from_name(root, &path)),
+                        );
+                    }
+                    Err(error) if error.is_storage_failure() => return Err(error),
+                    _ => {}
                 }
                 files.push(file);
             }
@@ -221,7 +226,7 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
     let is_exact = |file: &FoundFile| !file.name.contains(char::REPLACEMENT_CHARACTER);
     files.dedup_by(|one, other| sort_name(one) == sort_name(other) && is_exact(one));
     let DatasetSnapshot { manifests, warnings, advisories, searches, .. } = snapshot;
-    let versions = DatasetVersion::from_manifests(&manifests).chain(searches).collect();
+    let versions = DatasetVersion::from_manifests(&manifests).chain(searches).chain(named).collect();
     let types = manifests.types();
     Ok(Some(FoundTable { files, is_one, versions, types, warnings, advisories }))
 }

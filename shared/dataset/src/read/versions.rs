@@ -11,7 +11,8 @@ use crate::dir::{CommittedFiles, Manifest};
 use quipu_node::files::SharedDirs;
 use quipu_node::objects::{ObjectUrl, is_url};
 use quipu_spec::dataset::{DatasetPattern, DatasetRead};
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Instant;
@@ -28,8 +29,13 @@ pub struct DatasetVersion {
 
 #[derive(Clone, Debug)]
 enum Observation {
-    Manifest { last_run: String, read_at: Instant },
+    Manifest {
+        last_run: String,
+        read_at: Instant,
+    },
     Search(DatasetPattern),
+    /// The relative path of a committed file that the job names, instead of finding it in a directory.
+    Named(String),
 }
 
 /// Identifies a directory, however its path or URL is spelled.
@@ -69,11 +75,43 @@ impl DatasetVersion {
         })
     }
 
+    /// Records that a job names the file at the absolute `path`, which the manifest in `root` lists.
+    pub(super) fn from_name(root: &str, path: &str) -> Self {
+        Self { root: root.to_owned(), seen: Observation::Named(path[root.len()..].to_owned()) }
+    }
+
+    /// Returns the `output_read` of a job that overwrites the dataset at `root`, and names files of it that were chosen
+    /// before the job saw `versions`. The current manifest says nothing about commits since that choice.
+    pub fn named_read<'v>(
+        versions: impl Iterator<Item = &'v Self>,
+        root: &str,
+        dirs: &SharedDirs,
+    ) -> Option<DatasetRead> {
+        let named = versions.filter_map(|version| match &version.seen {
+            Observation::Named(path) => Some((&version.root, path.as_str())),
+            _ => None,
+        });
+        let (output, mut is_output) = (LazyCell::new(|| DirectoryId::new(root, dirs)), BTreeMap::new());
+        let in_output = named.filter(|(root, _)| {
+            *is_output.entry(*root).or_insert_with(|| output.is_some() && DirectoryId::new(root, dirs) == *output)
+        });
+        DatasetRead::from_paths(in_output.map(|(_, path)| path))
+    }
+
     /// Records that `pattern`, whose absolute directory is `base`, has searched `root`, which is above or below it.
     pub(super) fn from_search(root: &str, base: &str, pattern: &FilePattern) -> Self {
         let glob = globset::escape(base.strip_prefix(root).unwrap_or_default()) + pattern.glob();
         let prefix = root.strip_prefix(base).unwrap_or_default().to_owned();
         Self { root: root.to_owned(), seen: Observation::Search(DatasetPattern { glob, prefix }) }
+    }
+
+    /// If this is a search of one of the directories `enclosing` another, returns its pattern, the directory to which
+    /// the pattern is relative, and the path from there to that other directory.
+    fn locate(&self, enclosing: &[(DirectoryId, String)], dirs: &SharedDirs) -> Option<(FilePattern, &str, String)> {
+        let Observation::Search(DatasetPattern { glob, prefix }) = &self.seen else { return None };
+        let id = DirectoryId::new(&self.root, dirs)?;
+        let (_, below) = enclosing.iter().find(|(above, _)| *above == id)?;
+        Some((compile(glob)?, self.root.strip_suffix(prefix.as_str())?, format!("{prefix}{below}")))
     }
 
     /// Returns the `output_read` of a job that has seen `versions`, and overwrites the dataset at `root`: the version
@@ -91,7 +129,7 @@ impl DatasetVersion {
             for (_, below) in enclosing.iter().filter(|(above, _)| *above == id) {
                 match &version.seen {
                     Observation::Manifest { last_run, read_at } if below.is_empty() => runs.push((read_at, last_run)),
-                    Observation::Manifest { .. } => {}
+                    Observation::Manifest { .. } | Observation::Named(_) => {}
                     Observation::Search(DatasetPattern { glob, prefix }) => {
                         patterns.insert(DatasetPattern { glob: glob.clone(), prefix: format!("{prefix}{below}") });
                     }
@@ -109,6 +147,15 @@ impl DatasetVersion {
 }
 
 impl OpenDataset {
+    /// Returns whether a directory or pattern of the table would select a file at `path`, which need not exist.
+    pub fn would_select(&self, path: &str) -> bool {
+        let (dir, file) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
+        let (dirs, enclosing) = (&self.storage.folders, enclosing(dir, &self.storage.folders));
+        self.versions.iter().any(|version| {
+            version.locate(&enclosing, dirs).is_some_and(|(pattern, _, dir)| pattern.takes(&format!("{dir}{file}")))
+        })
+    }
+
     /// Returns a warning if a directory or pattern has selected the job's `output`, a file or a dataset, among other
     /// files. Each run of the job then reads the rows of the previous run too.
     pub fn own_output_warning(&self, output: &str) -> Option<String> {
@@ -119,11 +166,8 @@ impl OpenDataset {
         let (dir, file) = output.split_at(output.rfind('/').map_or(0, |slash| slash + 1));
         let (dirs, enclosing) = (&self.storage.folders, enclosing(dir, &self.storage.folders));
         let selected = |version: &DatasetVersion| {
-            let Observation::Search(DatasetPattern { glob, prefix }) = &version.seen else { return None };
-            let (id, pattern) = (DirectoryId::new(&version.root, dirs)?, compile(glob)?);
-            let (_, below) = enclosing.iter().find(|(above, _)| *above == id)?;
-            let start = format!("{prefix}{below}{file}");
-            let base = version.root.strip_suffix(prefix.as_str())?;
+            let (pattern, base, dir) = version.locate(&enclosing, dirs)?;
+            let start = dir + file;
             let is_output =
                 |path: &str| !start.is_empty() && Path::new(path).starts_with(&start) && pattern.takes(path);
             Some(
