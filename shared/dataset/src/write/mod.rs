@@ -432,8 +432,10 @@ impl DatasetWriter {
     fn plan_columns(&mut self) {
         let program = typed_program(&self.spec, &self.limits);
         self.run.columns = self.planned_types(program.as_ref());
-        if self.splitter.format != RowFormat::Parquet {
-            self.run.durations = program.as_ref().and_then(text_types::duration_types).unwrap_or_default();
+        if let Some(program) = &program
+            && self.splitter.format != RowFormat::Parquet
+        {
+            text_types::record_times(&mut self.run, program);
         }
         self.run.spellings = program.map(|program| self.planned_spellings(&program)).unwrap_or_default();
     }

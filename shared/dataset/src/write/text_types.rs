@@ -15,7 +15,6 @@ use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::common_text_type;
 use quipu_calc::table::{INFER_ROWS_MAX, InferOptions, read_sample};
 use quipu_spec::job::{ColumnType, JobKind, RowFormat, TableColumn};
-use std::collections::BTreeMap;
 
 /// The maximum number of a run's files that are sampled to find out whether a column has any value.
 const FILES_READ_MAX: usize = 8;
@@ -52,11 +51,14 @@ impl DatasetWriter {
                     None => {}
                 }
             }
-            let has_values = |run: &DatasetRun| self.has_values(run, name, options);
+            let sampled = |run: &DatasetRun| self.sampled_type(run, name, options);
+            let has_values = |run: &DatasetRun| sampled(run).is_some();
             if conflicting.is_empty() || !has_values(own) || fitting.into_iter().any(has_values) {
                 continue;
             }
-            if let Some((_, old)) = conflicting.into_iter().find(|(run, _)| has_values(run)) {
+            // Some releases record times of day as ints, although their files have strings.
+            let differs = |run| sampled(run).is_some_and(|ty| ty != ColumnType::String || new != ty.name());
+            if let Some((_, old)) = conflicting.into_iter().find(|(run, _)| differs(run)) {
                 return Err(self.type_conflict(name, old, new));
             }
         }
@@ -77,27 +79,33 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Returns whether `column` has a non-null value in the sampled first rows of the run's files, staged or published.
-    fn has_values(&self, run: &DatasetRun, column: &str, options: InferOptions) -> bool {
+    /// Returns the type of `column` in the first rows of the run's files, staged or published, if it has a value there.
+    fn sampled_type(&self, run: &DatasetRun, column: &str, options: InferOptions) -> Option<ColumnType> {
         for file in run.files.iter().filter(|file| file.rows > 0).take(FILES_READ_MAX) {
             let sample = self.open_file(file).and_then(|file| read_sample(file, options, INFER_ROWS_MAX).ok());
             let Some(head) = sample.and_then(|(head, is_whole)| infer_written(&head, is_whole, options)) else {
                 continue;
             };
             let index = head.schema.columns.iter().position(|own| same_name(&own.name, column));
-            if index.is_some_and(|index| !head.empty.contains(&index)) {
-                return true;
+            if let Some(index) = index.filter(|index| !head.empty.contains(index)) {
+                return Some(head.schema.columns[index].ty);
             }
         }
-        false
+        None
     }
 }
 
-/// Returns the Arrow type of each column of durations that `program` writes.
-pub(super) fn duration_types(program: &JobProgram) -> Option<BTreeMap<String, String>> {
-    let schema = schema_of(&empty_results(program).ok()?).ok()?;
-    let durations = schema.fields().iter().filter(|field| matches!(field.data_type(), DataType::Duration(_)));
-    Some(durations.map(|field| (field.name().clone(), type_name(field.data_type()))).collect())
+/// Records how text holds the columns of `program` that formulas read as ints: times of day as strings, and durations
+/// without their unit.
+pub(super) fn record_times(run: &mut DatasetRun, program: &JobProgram) {
+    let Some(schema) = empty_results(program).ok().and_then(|header| schema_of(&header).ok()) else { return };
+    for field in schema.fields() {
+        match (field.data_type(), run.columns.get_mut(field.name())) {
+            (DataType::Time32(_) | DataType::Time64(_), Some(ty)) => *ty = ColumnType::String.name().into(),
+            (ty @ DataType::Duration(_), _) => drop(run.durations.insert(field.name().clone(), type_name(ty))),
+            _ => {}
+        }
+    }
 }
 
 /// Returns the name of the type that `run` recorded for `column`.
