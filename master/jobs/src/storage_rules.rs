@@ -48,7 +48,7 @@ impl Admission {
         } else if !sink.folder.ends_with('/') || sink.folder.starts_with("http") {
             "is a shared directory or one in object storage, with a trailing slash".into()
         } else if !has_run && !gets_run {
-            "has a run of 32 hexadecimal digits".into()
+            "needs a `commit` in the spec, or has a run of 32 hexadecimal digits".into()
         } else if sink.file_rows.is_some_and(|rows| !(1..=FILE_ROWS).contains(&rows)) {
             format!("has files of 1 to {FILE_ROWS} rows")
         } else if sink.partition_by.len() > PARTITION_COLUMNS_MAX

@@ -151,7 +151,9 @@ impl Planner {
             return Ok(None);
         }
         let read = |(path, bytes): (String, u64)| async move {
-            io::Result::Ok(chunks(Arc::new(tokio::fs::File::open(path).await?.into_std().await), bytes))
+            let file = tokio::fs::File::open(&path).await;
+            let file = file.map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))?;
+            io::Result::Ok(chunks(Arc::new(file.into_std().await), bytes))
         };
         self.opener.observer.note(&format!("uploading {name}"));
         let upload = self.upload(&|| stream::iter(files.clone()).then(read).try_flatten().boxed()).await?;
