@@ -7,7 +7,6 @@ use super::rows::{SortRows, shortest_start};
 use super::space::SortSpace;
 use super::spill::SortFile;
 use crate::tasks::{OrderedTask, OrderedTasks};
-use arrow_schema::DataType;
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
@@ -35,7 +34,7 @@ const MERGED_RUNS_MIN: usize = 16;
 const UNPACKED_PAGES: usize = 2;
 /// With a row limit, the sort collects twice the limit plus this many rows before it drops those beyond the limit.
 const SLACK_ROWS: usize = 4_096;
-/// A sort packs all further runs once it holds this much, or half of its memory for runs. Smaller sorts are faster
+/// A sort packs its runs once it holds this much, or half of its memory for runs. Smaller sorts are faster
 /// without packing.
 const PLAIN_BYTES_MAX: usize = 1 << 30;
 
@@ -92,15 +91,17 @@ impl MemoryRun {
             run.pages.push(Page::Plain(page));
             run.rows = rows.end;
         }
-        // A run of few pages stays plain, because a merge would unpack most of it at once.
-        if sizes.packs && run.pages.len() >= 2 * UNPACKED_PAGES {
-            run.pack(&column_types(&all));
+        if sizes.packs {
+            run.pack();
         }
         Ok(run)
     }
 
-    fn pack(&mut self, types: &Arc<[DataType]>) {
-        let mut buffer = Vec::new();
+    /// Packs the pages, and returns whether they were plain. A run of few pages stays plain, because a merge would
+    /// unpack most of it at once.
+    fn pack(&mut self) -> bool {
+        let Some(Page::Plain(sample)) = self.pages.get(2 * UNPACKED_PAGES - 1) else { return false };
+        let (types, mut buffer) = (column_types(sample), Vec::new());
         self.bytes = UNPACKED_PAGES * self.bytes / self.pages.len();
         for page in &mut self.pages {
             if let Page::Plain(rows) = page {
@@ -109,6 +110,7 @@ impl MemoryRun {
                 *page = Page::Packed(packed);
             }
         }
+        true
     }
 
     fn into_pages(self) -> RunPages {
@@ -205,6 +207,10 @@ impl ExternalSort {
             return Ok(());
         }
         self.held.push_back(run);
+        if self.sizes.packs {
+            // Each new run reuses the memory of an earlier one that was still plain.
+            self.held.iter_mut().any(MemoryRun::pack);
+        }
         if self.held_rows() > self.limit.saturating_mul(2).saturating_add(SLACK_ROWS)
             && self.held_bytes() <= held_bytes / 2
         {
@@ -370,7 +376,7 @@ mod tests {
             let mut sort = ExternalSort::new(limit, Box::new(ClientSpace::fixed(12 << 20, 1)));
             numbers.chunks(8000).for_each(|run| push(&mut sort, run, key).unwrap());
             assert!(count as usize * 116 > sort.sizes.held_bytes);
-            assert!(sort.sizes.packs);
+            assert!(matches!(sort.held[0].pages[0], Page::Packed(_)));
             assert_eq!(sort.file.is_some(), spills, "{count} rows, {limit}");
             numbers.sort_by_cached_key(key);
             numbers.truncate(limit);
