@@ -57,8 +57,9 @@ impl DatasetWriter {
                 continue;
             }
             // Some releases record times of day as ints, although their files have strings.
-            let differs = |run| sampled(run).is_some_and(|ty| ty != ColumnType::String || new != ty.name());
-            if let Some((_, old)) = conflicting.into_iter().find(|(run, _)| differs(run)) {
+            let may_be_times = |old| (old, new.as_str()) == (ColumnType::Int.name(), ColumnType::String.name());
+            let differs = |run, old| sampled(run).is_some_and(|ty| ty != ColumnType::String || !may_be_times(old));
+            if let Some((_, old)) = conflicting.into_iter().find(|(run, old)| differs(run, *old)) {
                 return Err(self.type_conflict(name, old, new));
             }
         }
