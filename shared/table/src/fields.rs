@@ -5,7 +5,7 @@ use super::VARIABLE_BYTES_MAX;
 use super::json_record::{MaskedJson, each_member};
 use serde::de::{Deserializer as _, SeqAccess, Visitor};
 use serde_json::value::RawValue;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fmt;
 
 /// Maximum nesting depth of a dotted name. Depth is limited because a nested value is parsed again at each level.
@@ -66,7 +66,8 @@ fn descend<'r>(json: &'r [u8], name: &mut String, depth: usize, should_descend: 
 pub(crate) struct NestedNames {
     slots: HashMap<String, usize>,
     /// The dotted names of the objects and arrays that contain the nested columns, such as `geo` for `geo.lat`.
-    outer: HashSet<String>,
+    /// They are numbered from 0.
+    outer: HashMap<String, usize>,
 }
 
 impl NestedNames {
@@ -75,7 +76,10 @@ impl NestedNames {
         for (slot, name) in names.enumerate().filter(|(_, name)| name.len() <= VARIABLE_BYTES_MAX && name.contains('.'))
         {
             nested.slots.entry(name.to_owned()).or_insert(slot);
-            nested.outer.extend(name.match_indices('.').map(|(dot, _)| name[..dot].to_owned()));
+            for (dot, _) in name.match_indices('.') {
+                let number = nested.outer.len();
+                nested.outer.entry(name[..dot].to_owned()).or_insert(number);
+            }
         }
         nested
     }
@@ -89,20 +93,33 @@ impl NestedNames {
         self.slots.get(name).copied()
     }
 
-    /// Returns whether a column is nested in the value with this dotted name.
-    pub(crate) fn is_outer(&self, name: &str) -> bool {
-        self.outer.contains(name)
+    /// Returns the number of the value with this dotted name, if a column is nested in it.
+    pub(crate) fn outer_number(&self, name: &str) -> Option<usize> {
+        self.outer.get(name).copied()
+    }
+
+    pub(crate) fn outer_count(&self) -> usize {
+        self.outer.len()
     }
 
     /// Looks up the nested columns in `record`, and stores their JSON text in `values`. Does nothing if top-level keys
     /// have already supplied a value for each of these columns.
     pub(crate) fn fill<'r>(&self, record: &'r [u8], values: &mut [Option<&'r str>]) {
         if self.slots.values().any(|slot| values[*slot].is_none()) {
+            let mut earlier = vec![""; self.outer.len()];
             walk(record, &mut |name, json| {
                 if let Some(slot) = self.slots.get(name) {
                     values[*slot] = Some(json);
                 }
-                self.outer.contains(name)
+                let Some(number) = self.outer_number(name) else { return false };
+                // A repeated key replaces the earlier value, with all that is nested in it.
+                let replaced = std::mem::replace(&mut earlier[number], json).as_bytes().as_ptr_range();
+                if !replaced.is_empty() {
+                    for slot in self.slots.values() {
+                        values[*slot].take_if(|value| replaced.contains(&value.as_ptr()));
+                    }
+                }
+                true
             });
         }
     }

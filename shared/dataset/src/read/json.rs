@@ -1,5 +1,7 @@
 //! Converts JSON documents to one object per line, without validating the objects.
 
+use quipu_calc::table::standard_json;
+use serde::de::IgnoredAny;
 use std::io::{self, BufRead, Write};
 
 /// The maximum number of bytes of a JSON key that are stored. A longer key is assumed not to be a column name.
@@ -39,10 +41,9 @@ fn is_indented(head: &[u8]) -> bool {
     )
 }
 
-/// Returns whether the first line ends with a carriage return alone.
-fn has_bare_returns(head: &[u8]) -> bool {
-    let first_line = head.trim_ascii_start().split(|byte| *byte == b'\n').next().unwrap_or_default();
-    first_line.trim_ascii_end().contains(&b'\r')
+/// Returns the text before the first line feed, without the blanks around it.
+fn first_line(head: &[u8]) -> &[u8] {
+    head.trim_ascii_start().split(|byte| *byte == b'\n').next().unwrap_or_default().trim_ascii_end()
 }
 
 fn as_line_feed(byte: u8) -> u8 {
@@ -54,9 +55,11 @@ impl JsonRows {
     /// ordinary NDJSON. An object on one line counts as a row if `is_lines` says that the file is NDJSON, or if
     /// `is_named` says that the job uses one of the object's keys.
     pub(super) fn detect(head: &[u8], is_lines: bool, is_named: &dyn Fn(&str) -> bool) -> Option<Self> {
-        if has_bare_returns(head) {
+        if first_line(head).contains(&b'\r') {
+            // Within a value, a carriage return is only a blank.
+            let is_one_value = serde_json::from_slice::<IgnoredAny>(&standard_json(first_line(head))).is_ok();
             let head: Vec<u8> = head.iter().map(|byte| as_line_feed(*byte)).collect();
-            return Self::detect(&head, is_lines, is_named).or(Some(Self::Returns));
+            return Self::detect(&head, is_lines, is_named).or((!is_one_value).then_some(Self::Returns));
         }
         let is_indented = is_indented(head);
         let whole_objects = is_indented.then_some(Self::Objects);

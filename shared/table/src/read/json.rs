@@ -19,7 +19,8 @@ pub(super) struct JsonLineParser<'a> {
 
 impl<'a> JsonLineParser<'a> {
     pub(super) fn new(bytes: &'a [u8], schema: &TableSchema, wanted: &[WantedColumn]) -> Self {
-        let (scanner, keys) = (ObjectScanner::new(bytes, wanted.len()), Keys::new(schema, wanted));
+        let keys = Keys::new(schema, wanted);
+        let scanner = ObjectScanner::new(bytes, wanted.len(), keys.nested.outer_count());
         Self { bytes, cursor: JsonCursor::new(bytes), scanner, keys }
     }
 
@@ -112,7 +113,7 @@ impl<'a> Keys<'a> {
     /// Returns what is needed of the values with a dotted name, or `None` if they fail their rows.
     fn usage(&self, name: &str, is_nested: bool) -> Option<KeyUse> {
         let slot = if is_nested { self.nested.slot(name) } else { self.slots.get(name).copied().flatten() };
-        (is_nested || self.refusal(name).is_none()).then(|| KeyUse { slot, descends: self.nested.is_outer(name) })
+        (is_nested || self.refusal(name).is_none()).then(|| KeyUse { slot, outer: self.nested.outer_number(name) })
     }
 
     /// Reads an object's wanted values. Returns the record's fault, if any.

@@ -8,6 +8,7 @@
 use crate::{COLUMNS_MAX, Field, HEADER_BYTES_MAX};
 use quipu_table_base::json_syntax::{skip_blanks, skip_string, skip_value};
 use std::collections::HashMap;
+use std::mem::replace;
 use std::ops::Range;
 
 /// Maximum nesting depth of a wanted value. Dotted names allow more.
@@ -18,8 +19,8 @@ const DEPTH_MAX: usize = 8;
 pub(super) struct KeyUse {
     /// The index at which the value is stored, if it is wanted.
     pub(super) slot: Option<usize>,
-    /// Whether a value nested in it is wanted.
-    pub(super) descends: bool,
+    /// The name's number among those in which a wanted value is nested, if it is one.
+    pub(super) outer: Option<usize>,
 }
 
 /// Returns the use of a dotted name, given whether it is nested. `None` declines the record.
@@ -60,16 +61,22 @@ pub(super) struct ObjectScanner<'a> {
     key_bytes: usize,
     /// The JSON text of the last record's wanted values, by slot. A missing value is empty.
     pub(super) values: Vec<Field>,
+    /// The start of the current record.
+    start: usize,
+    /// The position of the most recent value of each [outer](KeyUse::outer) name.
+    outer_positions: Vec<usize>,
 }
 
 impl<'a> ObjectScanner<'a> {
-    pub(super) fn new(bytes: &'a [u8], slots: usize) -> Self {
-        Self { bytes, keys: vec![KnownKey::default()], key_bytes: 0, values: vec![Field::default(); slots] }
+    pub(super) fn new(bytes: &'a [u8], slots: usize, outer_names: usize) -> Self {
+        let (keys, values) = (vec![KnownKey::default()], vec![Field::default(); slots]);
+        Self { bytes, keys, key_bytes: 0, values, start: 0, outer_positions: vec![0; outer_names] }
     }
 
     /// Fills `values` from a record, whose encoding is not checked. Returns false if it declines the record.
     pub(super) fn scan(&mut self, record: &Range<usize>, resolve: Resolve<'_>) -> bool {
         self.values.fill(Field::default());
+        self.start = record.start;
         self.object(record.start, 0, 0, resolve) == Some(record.end)
     }
 
@@ -123,15 +130,16 @@ impl<'a> ObjectScanner<'a> {
 
     #[inline(always)]
     fn value(&mut self, at: usize, key: usize, depth: usize, resolve: Resolve<'_>) -> Option<usize> {
-        let KeyUse { slot, descends } = self.keys[key].usage;
-        let end = match descends.then(|| self.bytes.get(at)).flatten() {
-            Some(_) if depth == DEPTH_MAX => return None,
+        // The general parser decides between two values of one name.
+        let KeyUse { slot, outer } = self.keys[key].usage;
+        let is_repeated = outer.is_some_and(|outer| replace(&mut self.outer_positions[outer], at) > self.start);
+        let end = match outer.and_then(|_| self.bytes.get(at)) {
+            Some(_) if depth == DEPTH_MAX || is_repeated => return None,
             Some(b'{') => self.object(at, key, depth + 1, resolve)?,
             Some(b'[') => self.array(at, key, depth + 1, resolve)?,
             _ => skip_value(self.bytes, at)?,
         };
-        // The general parser decides between two values of one name.
-        let is_first = slot.is_none_or(|slot| std::mem::replace(&mut self.values[slot], (at..end).into()).is_empty());
+        let is_first = slot.is_none_or(|slot| replace(&mut self.values[slot], (at..end).into()).is_empty());
         is_first.then_some(end)
     }
 

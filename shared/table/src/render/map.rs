@@ -314,11 +314,14 @@ impl MapRenderer {
     }
 }
 
-/// Returns the text of an object's value: a string without its quotes, and any other as its JSON. `None` for null.
+/// Returns the text of an object's value: a string without its quotes, and any other as its JSON. `None` for null. A
+/// string with half a surrogate pair has no UTF-8, and keeps its escapes.
 fn text_of(json: Option<&str>) -> Option<Cow<'_, str>> {
     let json = json.filter(|json| *json != "null")?;
-    let string = json.starts_with('"').then(|| serde_json::from_str::<String>(json).ok()).flatten();
-    Some(string.map_or(Cow::Borrowed(json), Cow::Owned))
+    let Some(escaped) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
+        return Some(Cow::Borrowed(json));
+    };
+    Some(serde_json::from_str::<String>(json).map_or(Cow::Borrowed(escaped), Cow::Owned))
 }
 
 /// Writes a CSV cell as a JSON value of its column's type. A cell that does not parse stays text.
