@@ -1,19 +1,21 @@
-//! Combines files into one table: turns partitions into columns, prunes files, and unifies their schemas.
+//! Combines files into one table: prunes them by their partitions, and unifies their schemas.
 
 use super::find::{FoundTable, find, too_many_files};
 use super::format::format_of_name;
 use super::guesses::title_warning;
 use super::part::{PartReader, ReadyPart};
+use super::path_columns::holds;
 use super::pattern::{FileOrigin, FoundFile};
 use super::versions::DatasetVersion;
-use super::written::{keep_misread_as_text, respell_partition, restore_types};
+use super::written::{keep_misread_as_text, restore_types};
 use crate::dir::WrittenTypes;
-use crate::dir::layout::{dataset_dirs, enclosing_dirs};
+use crate::dir::layout::enclosing_dirs;
 use crate::error::DatasetError;
+use quipu_calc::table::cell::is_null_word;
 use quipu_calc::table::columnar::{WideKeySearch, same_name};
 use quipu_calc::table::dataset::{
-    OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, WrittenColumn, common_text_type, given_type, in_parallel,
-    respell_keys, respelled_keys, unite,
+    OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, WrittenColumn, given_type, in_parallel, respell_keys,
+    respelled_keys, unite,
 };
 use quipu_calc::table::{
     ColumnRole, INFER_ROWS_MAX, Inferred, RECORD_BYTES_MAX, TableError, TableWarning, column_of, is_positional,
@@ -93,7 +95,7 @@ impl PartReader<'_> {
         self.warn_of_merged_keys(&parts, &mut inferred)?;
         self.warn_of_types(&parts, &files, &columns, &mut inferred)?;
         self.warn_of_wide_keys(&parts, &mut inferred, &mut advisories);
-        let has_null_key = (0..columns.len()).any(|index| files.iter().all(|(_, values)| values[index].is_none()));
+        let has_null_key = files.iter().any(|(_, values)| values.contains(&None));
         let has_other_schema =
             (has_null_key || parts.len() < files.len()) && files.iter().all(|(file, _)| may_reread(file));
         Ok(InferredTable { parts, inferred, versions, advisories, has_other_schema })
@@ -251,7 +253,7 @@ impl PartReader<'_> {
             if let Some(text) = self.lost_key_type(key, files.iter().map(|(file, values)| (file, &values[index]))) {
                 table.warnings.push(TableWarning { column: None, text });
             } else {
-                let has_text = |text: &&str| !text.is_empty();
+                let has_text = |text: &&str| !text.is_empty() && !is_null_word(text.as_bytes());
                 let texts = files.iter().filter_map(|(_, values)| values[index].as_deref()).filter(has_text).collect();
                 let kept =
                     parts.iter().filter_map(|ready| ready.part.values[index].as_deref()).filter(has_text).collect();
@@ -365,77 +367,6 @@ impl PartReader<'_> {
         Ok(())
     }
 
-    fn path_columns(
-        &self,
-        files: Vec<FoundFile>,
-        has_partitions: bool,
-        written: &WrittenTypes,
-    ) -> (Vec<PathColumn>, Vec<Valued>) {
-        let (mut keys, mut valued) = (Vec::<String>::new(), Vec::<Valued>::new());
-        for file in files {
-            let mut values = vec![None; keys.len()];
-            let partitions = if has_partitions { file.partitions() } else { Vec::new() };
-            for (key, value) in partitions.clone() {
-                let is_respelled =
-                    |known: &String| same_name(known, &key) && partitions.iter().all(|(own, _)| own != known);
-                match keys.iter().position(|known| *known == key).or_else(|| keys.iter().position(is_respelled)) {
-                    Some(index) => values[index] = value,
-                    None => {
-                        keys.push(key);
-                        values.push(value);
-                    }
-                }
-            }
-            valued.push((file, values));
-        }
-        for (file, values) in &mut valued {
-            values.resize(keys.len(), None);
-            values.extend(self.options.file_column.as_ref().map(|_| Some(file.name.clone())));
-        }
-        // Allow zero-padded numbers in partition values only if Quipu wrote none of the files. Quipu never pads
-        // numbers, so in its datasets a leading zero means that the value is text.
-        let may_pad = (keys.is_empty() && self.options.file_column.is_none())
-            || valued.iter().all(|(file, _)| dataset_dirs(&file.name).is_empty());
-        let types = self.options.types_text();
-        for (index, key) in keys.iter().enumerate() {
-            respell_partition(
-                &mut valued,
-                (index, key),
-                written,
-                given_type(&types, key),
-                self.options.dialect.date_order,
-            );
-        }
-        let column = |(index, key): (usize, &String)| {
-            let values = valued.iter().filter_map(|(_, values)| values[index].as_deref()).collect();
-            let inferred = PathColumn::new(key, &values, may_pad, &types);
-            let with_values = valued.iter().filter(|(_, own)| values.is_empty() || own[index].is_some());
-            let mut recorded = with_values.filter_map(|(file, _)| written.get(&file.name, key));
-            let agreed = recorded.next().and_then(|first| {
-                recorded.try_fold(first, |one, other| {
-                    common_text_type(one, other).filter(|ty| one == other || *ty != ColumnType::String)
-                })
-            });
-            let is_text = values.is_empty() && self.options.usage.wants_other_schema;
-            let agreed = agreed.or(is_text.then_some(ColumnType::String));
-            let restored = if given_type(&types, key).is_none() { agreed } else { None };
-            let is_rounded = |ty: ColumnType, (file, own): &Valued| {
-                let value = |ty| WrittenColumn::new(ty, Spelling::default()).key(own[index].as_deref()?);
-                written.get(&file.name, key).is_some_and(|recorded| recorded != ty && value(recorded) != value(ty))
-            };
-            let restored = restored.filter(|ty| {
-                values.iter().all(|text| holds(*ty, text))
-                    && !(*ty == ColumnType::Float && valued.iter().any(|file| is_rounded(*ty, file)))
-            });
-            PathColumn(TableColumn { ty: restored.unwrap_or(inferred.0.ty), ..inferred.0 })
-        };
-        let mut columns: Vec<_> = keys.iter().chain(&self.options.file_column).enumerate().map(column).collect();
-        if let Some(PathColumn(name_column)) = columns.get_mut(keys.len()) {
-            name_column.ty = ColumnType::String;
-        }
-        (columns, valued)
-    }
-
     /// Drops the files whose partition values make the `--where` condition false. If that drops every file, keeps the
     /// first file to supply the schema.
     fn prune(&self, files: &[Valued], columns: &[PathColumn]) -> Result<Vec<Valued>, DatasetError> {
@@ -500,11 +431,6 @@ impl PartReader<'_> {
             _ => Err(DatasetError::options(format!("--file-column: the table has a column {name:?} already"))),
         }
     }
-}
-
-/// Returns whether the partition value `text` can be read as `ty` without loss.
-fn holds(ty: ColumnType, text: &str) -> bool {
-    WrittenColumn::new(ty, Spelling::default()).holds(text)
 }
 
 /// Returns whether the file's path has a partition directory with this key, in any letter case.

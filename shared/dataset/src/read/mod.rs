@@ -14,6 +14,7 @@ mod local_windows;
 mod many;
 mod options;
 mod part;
+mod path_columns;
 mod pattern;
 mod probe;
 mod rejects;
@@ -111,7 +112,8 @@ pub struct OpenDataset {
     /// Whether all files of the table are spreadsheets.
     pub is_spreadsheet: bool,
     /// Whether opening the table with [`TableUse::wants_other_schema`] may give another schema. That schema includes some
-    /// of the files that the job's condition excludes, and its partition columns without values are strings.
+    /// of the files that the job's condition excludes, and its partition columns are strings if they have
+    /// no values, or the value `NULL`.
     pub has_other_schema: bool,
     /// Pairs of a column's variable name and a hint. For a string column that looks like numbers or dates, the hint
     /// says how to read it as that type.

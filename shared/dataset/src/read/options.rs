@@ -137,6 +137,8 @@ pub struct TableUse {
     pub may_overlap: bool,
     /// The comparisons of names with literals in the job's formulas.
     pub comparisons: Vec<LiteralComparison>,
+    /// Whether a formula has the string `"NULL"`, in any letter case. It may then test for a partition of that name.
+    pub names_null_text: bool,
     /// If the output has the table's columns without selecting them, the names that it drops or replaces.
     pub copies_all_but: Option<Vec<String>>,
     /// Whether the job does not compile with the table's [first schema](crate::OpenDataset::has_other_schema).
@@ -173,12 +175,15 @@ impl TableUse {
         let calculated = roles.iter().filter(|(_, own)| own.contains(&ColumnRole::Calculated));
         let calculated = Some(calculated.map(|(name, _)| name.clone()).collect());
         let comparisons = spec.formulas().flat_map(LiteralComparison::find).collect();
+        let is_null_text = |text: &str| text.eq_ignore_ascii_case("null");
+        let names_null_text = spec.formulas().any(|formula| formula.split(['"', '\'']).skip(1).any(is_null_text));
         let copies_all = spec.format != RowFormat::Plain && spec.select.is_empty() && !spec.reduces();
         let copies_all_but = copies_all.then(|| spec.drop.iter().chain(spec.set.keys()).cloned().collect());
         Self {
             words: words_of(spec),
             copied_words: copied_words(spec),
             comparisons,
+            names_null_text,
             copies_all_but,
             calculated,
             roles,

@@ -163,6 +163,11 @@ impl FilePattern {
         (is_on_the_way && !below.split('/').any(|name| self.hides(name))) || self.takes(below)
     }
 
+    /// Returns whether it matters that the entry `below`, at `depth`, is unreadable or a dangling link.
+    fn needs(&self, below: &str, depth: usize) -> bool {
+        depth == 0 || self.takes(below) || (self.leads_on(below, depth) && self.may_enter(&format!("{below}/")))
+    }
+
     /// Returns the path of an entry of [`Self::walk`] relative to the directory. Every entry starts with the directory
     /// as it was written, so no components need to be compared.
     fn relative<'p>(&self, path: &'p Path) -> &'p OsStr {
@@ -174,6 +179,7 @@ impl FilePattern {
     pub(super) fn walk(&self, count_max: usize) -> Result<Listing, DatasetError> {
         let root = Path::new(if self.dir.is_empty() { "." } else { &self.dir });
         let leads_on = |path: &Path, depth| depth == 0 || self.leads_on(&self.relative(path).to_string_lossy(), depth);
+        let needs = |path: &Path, depth| self.needs(&self.relative(path).to_string_lossy(), depth);
         let entries = WalkDir::new(root).follow_links(true).into_iter();
         let (mut found, mut datasets) = (Vec::new(), BTreeSet::new());
         let enters = |entry: &DirEntry| {
@@ -193,7 +199,7 @@ impl FilePattern {
                     let name = path.to_string_lossy().into_owned();
                     found.push(FoundFile { name, origin: FileOrigin::Path { path, may_be_link } });
                 }
-                Err(error) if error.path().is_none_or(|path| leads_on(path, error.depth())) => {
+                Err(error) if error.path().is_none_or(|path| needs(path, error.depth())) => {
                     return Err(DatasetError::not_found(format!("list {}: {error}", root.display())));
                 }
                 _ => {}
@@ -210,8 +216,10 @@ impl FilePattern {
         let mut entries_left = count_max.saturating_mul(VISITED_FACTOR);
         let failure = |below: &Path, error| DatasetError::read(&root.join(below).to_string_lossy(), error);
         while let Some((directory, depth)) = pending.pop() {
-            let entries = dirs.read_dir(&root.join(&directory), entries_left);
-            let entries = entries.map_err(|error| failure(&directory, error))?;
+            let entries = match dirs.read_dir(&root.join(&directory), entries_left) {
+                Err(_) if !self.needs(&directory.to_string_lossy(), depth - 1) => continue,
+                entries => entries.map_err(|error| failure(&directory, error))?,
+            };
             entries_left -= entries.len();
             if entries_left == 0 {
                 let message = format!("{} has too many entries to list (limits.table_files_max)", self.dir);
@@ -227,7 +235,10 @@ impl FilePattern {
                     continue;
                 }
                 if metadata.is_symlink() {
-                    metadata = dirs.metadata(&root.join(&below)).map_err(|error| failure(&below, error))?;
+                    metadata = match dirs.metadata(&root.join(&below)) {
+                        Err(_) if !self.needs(&text, depth) => continue,
+                        target => target.map_err(|error| failure(&below, error))?,
+                    };
                 }
                 if metadata.is_dir() {
                     pending.push((below, depth + 1));

@@ -4,6 +4,7 @@
 //! or letter case, or a key as a stored column. So the file is outside a partition only if its path proves that.
 
 use crate::dir::layout::partition_values;
+use quipu_calc::table::cell::is_null_word;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::WrittenColumn;
 use quipu_spec::dataset::directory_of;
@@ -24,7 +25,8 @@ fn possible_values(path: &str, name: &str) -> BTreeSet<String> {
     let Some((_, text)) = partition_values(path).rfind(|(key, _)| same_name(key, name)) else { return BTreeSet::new() };
     let text = text.unwrap_or_default();
     let columns = [Int, Float, Boolean, Date, Timestamp].map(|ty| WrittenColumn::new(ty, Spelling::default()));
-    columns.into_iter().flat_map(|column| column.possible_keys(&text)).chain([text.clone()]).collect()
+    let null = is_null_word(text.as_bytes()).then(String::new);
+    columns.into_iter().flat_map(|column| column.possible_keys(&text)).chain([text.clone()]).chain(null).collect()
 }
 
 impl<'a> ReplacedPartitions<'a> {
@@ -83,6 +85,7 @@ mod tests {
             ("k=2025-01-31/", "k=2025-01-31%2000%3A00%3A00/"),
             ("k=Zürich/", "K=Z%C3%BCrich/"),
             ("k=__HIVE_DEFAULT_PARTITION__/", "k=/"),
+            ("k=__HIVE_DEFAULT_PARTITION__/", "k=NULL/"),
             ("k=2/", "batch/k=2/hour=3/"),
         ] {
             assert!(may_contain(&["k"], &[own], other), "{own} {other}");
