@@ -594,6 +594,11 @@ impl JobProgram {
     /// Returns the names of the columns that a columnar row output writes as text even though their values may have
     /// another type.
     pub fn stringified_columns(&self) -> Vec<String> {
+        self.stringified_columns_with(&is_stringified)
+    }
+
+    /// Like [`Self::stringified_columns`], for the types that `is_wanted` accepts.
+    pub fn stringified_columns_with(&self, is_wanted: &dyn Fn(FormulaType) -> bool) -> Vec<String> {
         let Some(output) = &self.output else { return Vec::new() };
         let layout = self.typed_layout().into_owned().with_computed(&self.hidden_columns());
         let type_of = |cell: &OutputCell| match cell {
@@ -602,7 +607,7 @@ impl JobProgram {
         };
         let columns = layout.cells().iter().zip(output.schema().fields());
         let stringified =
-            columns.filter(|(cell, field)| type_of(cell).is_some_and(is_stringified) && field.data_type().is_string());
+            columns.filter(|(cell, field)| type_of(cell).is_some_and(is_wanted) && field.data_type().is_string());
         stringified.map(|(_, field)| field.name().clone()).collect()
     }
 

@@ -29,6 +29,10 @@ impl WrittenTypes {
         self.by_run.is_empty()
     }
 
+    pub(crate) fn is_one_dataset(&self) -> bool {
+        self.spellings.len() == 1
+    }
+
     /// Returns the type of `column` in the file at `path`, if the run that wrote the file recorded the type.
     pub(crate) fn get(&self, path: &str, column: &str) -> Option<ColumnType> {
         ColumnType::named(self.by_run.get(run_of(path)?)?.0.columns.get(column)?)
@@ -74,7 +78,7 @@ impl WrittenTypes {
             let is_alike = |own: &Spelling| (own.numbers, own.dates) == (first.numbers, first.dates);
             self.spellings.iter().all(|dataset| dataset.get(name).is_some_and(is_alike))
         });
-        (common, self.spellings.len() == 1)
+        (common, self.is_one_dataset())
     }
 }
 

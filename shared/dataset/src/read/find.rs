@@ -5,12 +5,12 @@ use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing, WILDCARDS};
 use super::snapshot::{DatasetSnapshot, unfinished};
 use super::versions::DatasetVersion;
 use crate::dir::layout::{abort_marker, absolute};
-use crate::dir::{DatasetDir, Selection, WrittenTypes, back_off};
+use crate::dir::{CommittedFiles, DatasetDir, Selection, WrittenTypes, back_off};
 use crate::error::{DatasetError, is_storage_failure};
 use crate::storage::SharedStorage;
 use quipu_node::files::{SharedDirs, revalidate};
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
-use quipu_spec::dataset::PinnedObject;
+use quipu_spec::dataset::{PinnedObject, run_of};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -201,16 +201,7 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
             InputFiles::Named(file) => {
                 // A file that the user names directly is read even if no manifest lists it. This call only records the
                 // version and column types of the file's dataset.
-                match snapshot.manifests.has(&file.name) {
-                    Ok(Some(true)) => {
-                        let path = absolute(&file.name);
-                        named.extend(
-                            snapshot.manifests.root_of(&path).map(|root| DatasetVersion::from_name(root, &path)),
-                        );
-                    }
-                    Err(error) if error.is_storage_failure() => return Err(error),
-                    _ => {}
-                }
+                named.extend(version_of_named(&file.name, &mut snapshot.manifests)?);
                 files.push(file);
             }
             InputFiles::Listed(pattern, listing) => match snapshot.select(&pattern, listing)? {
@@ -225,8 +216,37 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
     // duplicates.
     let is_exact = |file: &FoundFile| !file.name.contains(char::REPLACEMENT_CHARACTER);
     files.dedup_by(|one, other| sort_name(one) == sort_name(other) && is_exact(one));
-    let DatasetSnapshot { manifests, warnings, advisories, searches, .. } = snapshot;
-    let versions = DatasetVersion::from_manifests(&manifests).chain(searches).chain(named).collect();
+    let DatasetSnapshot { mut manifests, warnings, advisories, searches, .. } = snapshot;
+    // The types are taken first, because a link's name need not show the run that wrote its target.
     let types = manifests.types();
+    for file in &files {
+        if let Some(target) = linked_run_file(file, &manifests) {
+            named.extend(version_of_named(&target, &mut manifests)?);
+        }
+    }
+    let versions = DatasetVersion::from_manifests(&manifests).chain(searches).chain(named).collect();
     Ok(Some(FoundTable { files, is_one, versions, types, warnings, advisories }))
+}
+
+/// Counts the dataset of the file `name` as read, if a manifest lists the file, and returns what the job has seen of it.
+fn version_of_named(name: &str, manifests: &mut CommittedFiles) -> Result<Option<DatasetVersion>, DatasetError> {
+    match manifests.has(name) {
+        Ok(Some(true)) => {
+            let path = absolute(name);
+            Ok(manifests.root_of(&path).map(|root| DatasetVersion::from_name(root, &path)))
+        }
+        Err(error) if error.is_storage_failure() => Err(error),
+        _ => Ok(None),
+    }
+}
+
+/// Returns the real path of a run's file, if `file` reaches it through a link that bypasses its dataset's directory.
+fn linked_run_file(file: &FoundFile, manifests: &CommittedFiles) -> Option<String> {
+    let FileOrigin::Path { path, may_be_link: true } = &file.origin else { return None };
+    let is_linked = match run_of(&file.name) {
+        Some(_) => manifests.root_of(&absolute(&file.name)).is_none(),
+        None => path.is_symlink(),
+    };
+    let target = is_linked.then(|| path.canonicalize().ok())??.into_os_string().into_string().ok()?;
+    run_of(&target).is_some().then_some(target)
 }

@@ -61,6 +61,30 @@ pub(super) fn restore_types(parts: &mut [InferredPart], written: &WrittenTypes) 
             }
         }
     }
+    if written.is_one_dataset() {
+        dates.iter().for_each(|name| unite_moments(parts, written, name));
+    }
+}
+
+/// Reads the column `name` as timestamps if some runs wrote it with offsets, and others without. Inference would make
+/// that mixture a string.
+fn unite_moments(parts: &mut [InferredPart], written: &WrittenTypes, name: &str) {
+    let find = |(ready, part): &InferredPart| {
+        let index = part.schema.columns.iter().position(|column| same_name(&column.name, name))?;
+        let recorded = written.get(&ready.part.name, &part.schema.columns[index].name)?;
+        let kind = part.moment_kind(index)?;
+        matches!(recorded, ColumnType::Date | ColumnType::Timestamp).then_some((index, kind))
+    };
+    let found = Vec::from_iter(parts.iter().map(find));
+    let mut kinds = found.iter().flatten().map(|(_, kind)| *kind);
+    if kinds.next().is_none_or(|first| kinds.all(|kind| first.with(kind).is_some())) {
+        return;
+    }
+    for ((_, part), found) in parts.iter_mut().zip(found) {
+        if let Some((index, _)) = found {
+            declare_type(Arc::make_mut(part), index, ColumnType::Timestamp);
+        }
+    }
 }
 
 /// Makes a column of `table` a string if its detected spelling would change the values of a dataset among `parts`.

@@ -47,8 +47,8 @@ impl FileSchema {
         let difference =
             runs.map(|run| Self::committed(run, manifest, dir)).find_map(|old| self.difference(&old, &dir.root))?;
         Some(format!(
-            "{difference}; Quipu reads both, but other programs may fail or get wrong values; give both the same \
-             columns and types"
+            "{difference}; Quipu reads both if their values fit one type, but other programs may fail or get wrong \
+             values; give both the same columns and types"
         ))
     }
 

@@ -405,8 +405,12 @@ impl DatasetWriter {
             };
             // Ignore the error if a concurrent run with the same idempotency key has committed, because that commit
             // removes the files that this run is writing.
-            if !self.dir.manifest().and_then(|seen| self.is_in(&seen.manifest)).unwrap_or(false) {
-                return Err(error);
+            let manifest = self.dir.manifest().map(|seen| seen.manifest).unwrap_or_default();
+            if !self.is_in(&manifest).unwrap_or(false) {
+                // An abort removes the file that is being written, which would be reported as a missing directory.
+                let id = &self.run.id;
+                let is_aborted = manifest.has_aborted(id) || self.dir.is_marked_aborted(id).unwrap_or(false);
+                return Err(if is_aborted { self.dir.aborted(id) } else { error });
             }
         }
         io::copy(results, &mut io::sink()).map_err(|error| DatasetError::data(error.to_string()))?;
@@ -436,6 +440,7 @@ impl DatasetWriter {
             && self.splitter.format != RowFormat::Parquet
         {
             text_types::record_times(&mut self.run, program);
+            self.record_decimals(program);
         }
         self.run.spellings = program.map(|program| self.planned_spellings(&program)).unwrap_or_default();
     }

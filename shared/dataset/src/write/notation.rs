@@ -123,7 +123,8 @@ impl DatasetWriter {
         }
         Err(self.refusal(
             &format!("whose columns are separated by {:?}, and not by {:?}", char::from(old), char::from(new)),
-            "nothing was committed; CSV keeps the delimiter of its input, so convert the input, or keep the dataset as Parquet",
+            "nothing was committed; rows keep the delimiter of their input, and groups have commas, so convert the input \
+             or the dataset, or keep the dataset as Parquet",
         ))
     }
 

@@ -41,6 +41,23 @@ fn dropped_run_leaves_no_file() {
 }
 
 #[test]
+fn write_that_fails_after_a_clean_reports_the_abort() {
+    struct CleanedMeanwhile(String);
+    impl Read for CleanedMeanwhile {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            DatasetDir::new(&self.0, &LimitsConfig::default()).unwrap().clean(Duration::ZERO).unwrap();
+            Err(io::ErrorKind::NotFound.into())
+        }
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let root = format!("{}/", directory.path().display());
+    let spec = JobSpec { format: RowFormat::Csv, ..JobSpec::new(JobKind::Eval { formulas: Vec::new() }) };
+    let target = OutputTarget::new(&root, WriteOptions::default(), &LimitsConfig::default()).unwrap();
+    let staged = target.begin_run(spec, None).unwrap().stage(&mut CleanedMeanwhile(root));
+    assert!(staged.is_err_and(|error| error.to_string().ends_with("was aborted")));
+}
+
+#[test]
 fn second_write_to_a_dataset_needs_append_or_overwrite() {
     let directory = tempfile::tempdir().unwrap();
     let run = |options| stage(directory.path(), options, "x\n1\n")?.commit();

@@ -10,11 +10,13 @@ use super::{DatasetWriter, empty_results};
 use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
 use arrow_schema::DataType;
+use quipu_calc::formula::FormulaType;
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::common_text_type;
-use quipu_calc::table::{INFER_ROWS_MAX, InferOptions, read_sample};
+use quipu_calc::table::{INFER_ROWS_MAX, InferOptions, Inferred, read_sample};
 use quipu_spec::job::{ColumnType, JobKind, RowFormat, TableColumn};
+use std::cell::LazyCell;
 
 /// The maximum number of a run's files that are sampled to find out whether a column has any value.
 const FILES_READ_MAX: usize = 8;
@@ -44,15 +46,21 @@ impl DatasetWriter {
         let Some((own, earlier)) = manifest.runs.split_last() else { return Ok(()) };
         for (name, new) in &own.columns {
             let (mut fitting, mut conflicting) = (Vec::new(), Vec::new());
+            // Other strings would turn a column of dates into one of strings.
+            let may_follow_dates = LazyCell::new(|| {
+                new != ColumnType::String.name()
+                    || self.sampled(own, name, options).is_none_or(|(head, index)| head.needs_date_order(index))
+            });
+            let fits = |old| have_common_type(old, new) && (!matches!(old, "date" | "timestamp") || *may_follow_dates);
             for run in earlier.iter().rev() {
                 match type_in(run, name) {
-                    Some(old) if have_common_type(old, new) => fitting.push(run),
+                    Some(old) if fits(old) => fitting.push(run),
                     Some(old) => conflicting.push((run, old)),
                     None => {}
                 }
             }
-            let sampled = |run: &DatasetRun| self.sampled_type(run, name, options);
-            let has_values = |run: &DatasetRun| sampled(run).is_some();
+            let sampled = |run| self.sampled(run, name, options).map(|(head, index)| head.schema.columns[index].ty);
+            let has_values = |run| sampled(run).is_some();
             if conflicting.is_empty() || !has_values(own) || fitting.into_iter().any(has_values) {
                 continue;
             }
@@ -80,8 +88,9 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Returns the type of `column` in the first rows of the run's files, staged or published, if it has a value there.
-    fn sampled_type(&self, run: &DatasetRun, column: &str, options: InferOptions) -> Option<ColumnType> {
+    /// Returns the first rows of one of the run's files, staged or published, in which `column` has a value, and the
+    /// column's index.
+    fn sampled(&self, run: &DatasetRun, column: &str, options: InferOptions) -> Option<(Inferred, usize)> {
         for file in run.files.iter().filter(|file| file.rows > 0).take(FILES_READ_MAX) {
             let sample = self.open_file(file).and_then(|file| read_sample(file, options, INFER_ROWS_MAX).ok());
             let Some(head) = sample.and_then(|(head, is_whole)| infer_written(&head, is_whole, options)) else {
@@ -89,10 +98,34 @@ impl DatasetWriter {
             };
             let index = head.schema.columns.iter().position(|own| same_name(&own.name, column));
             if let Some(index) = index.filter(|index| !head.empty.contains(index)) {
-                return Some(head.schema.columns[index].ty);
+                return Some((head, index));
             }
         }
         None
+    }
+
+    /// Records the decimals without a fixed number of places, which Parquet would hold as strings. Their type decides
+    /// whether the run records their spelling.
+    pub(super) fn record_decimals(&mut self, program: &JobProgram) {
+        let ty = ColumnType::Decimal(None);
+        for name in program.stringified_columns_with(&|own| own == FormulaType::One(ty)) {
+            if !self.is_partition(&name) {
+                self.run.columns.insert(name, ty.name().into());
+            }
+        }
+    }
+}
+
+/// Records the decimals of `run` without a fixed number of places as strings, if the runs in `kept` have strings in
+/// that column. Earlier releases record all such decimals as strings.
+pub(super) fn follow_string_decimals(run: &mut DatasetRun, kept: &Manifest) {
+    let (decimal, string) = (ColumnType::Decimal(None).name(), ColumnType::String.name());
+    for (name, ty) in run.columns.iter_mut().filter(|(_, ty)| *ty == decimal) {
+        let mut types = kept.runs.iter().filter(|old| old.has_rows()).filter_map(|old| type_in(old, name)).peekable();
+        if types.peek().is_some() && types.all(|old| old == string) {
+            *ty = string.into();
+            run.spellings.remove(name);
+        }
     }
 }
 
@@ -103,9 +136,29 @@ pub(super) fn record_times(run: &mut DatasetRun, program: &JobProgram) {
     for field in schema.fields() {
         match (field.data_type(), run.columns.get_mut(field.name())) {
             (DataType::Time32(_) | DataType::Time64(_), Some(ty)) => *ty = ColumnType::String.name().into(),
-            (ty @ DataType::Duration(_), _) => drop(run.durations.insert(field.name().clone(), type_name(ty))),
-            _ => {}
+            (ty, _) => record_durations(run, field.name(), ty),
         }
+    }
+}
+
+/// Records the durations in a value of the type `ty`. Those in a struct have dotted names.
+fn record_durations(run: &mut DatasetRun, name: &str, ty: &DataType) {
+    use DataType as T;
+    match ty {
+        T::Duration(_) => drop(run.durations.insert(name.to_owned(), type_name(ty))),
+        T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _) => record_durations(run, name, item.data_type()),
+        // Writers give different names to the key and the value.
+        T::Map(entry, _) if let T::Struct(fields) = entry.data_type() => {
+            for (part, field) in ["key", "value"].iter().zip(fields) {
+                record_durations(run, &format!("{name}.{part}"), field.data_type());
+            }
+        }
+        T::Struct(fields) => {
+            fields
+                .iter()
+                .for_each(|field| record_durations(run, &format!("{name}.{}", field.name()), field.data_type()));
+        }
+        _ => {}
     }
 }
 
@@ -121,4 +174,25 @@ fn have_common_type(one: &str, other: &str) -> bool {
         || ColumnType::named(one)
             .zip(ColumnType::named(other))
             .is_none_or(|(one, other)| common_text_type(one, other).is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_schema::{Field, TimeUnit};
+
+    #[test]
+    fn nested_durations_are_recorded_under_dotted_names() {
+        let (seconds, millis) = (DataType::Duration(TimeUnit::Second), DataType::Duration(TimeUnit::Millisecond));
+        let (key, value) = (Field::new("k", DataType::Utf8, false), Field::new("v", millis, true));
+        let fields = vec![
+            Field::new("laps", DataType::new_list(seconds, true), true),
+            Field::new_map("waits", "entries", key, value, false, true),
+            Field::new("count", DataType::Int64, true),
+        ];
+        let mut run = DatasetRun::default();
+        record_durations(&mut run, "race", &DataType::Struct(fields.into()));
+        let expected = [("race.laps", "Duration(s)"), ("race.waits.value", "Duration(ms)")];
+        assert_eq!(run.durations, expected.map(|(name, ty)| (name.into(), ty.into())).into());
+    }
 }

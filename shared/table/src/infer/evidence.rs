@@ -216,6 +216,8 @@ pub(super) struct Evidence {
     /// The counts when dates are parsed with the day first, and with the month first. If the user specifies an order,
     /// both entries use that order.
     pub(super) dates: [DateTally; 2],
+    /// The number of dates and timestamps in ISO 8601 format, with or without an offset.
+    pub(super) iso_moments: u64,
     /// An example of a date or timestamp that is not in ISO 8601 format.
     pub(super) written: First,
     /// Whether the value of some date depends on whether the day or the month comes first.
@@ -449,6 +451,7 @@ impl Evidence {
             }
             self.clock_times.add(text);
         }
+        self.iso_moments += u64::from(iso.is_some());
         let written = if iso.is_none() { WrittenMoment::parse(text) } else { None };
         let kind = iso.or(written.map(|moment| moment.kind));
         self.has_offsets |= kind == Some(MomentKind::Absolute) && !is_utc(text);
@@ -490,6 +493,7 @@ impl Evidence {
                 own.first_other.merge(&later.plain.first_text, file);
             }
         }
+        self.iso_moments += later.iso_moments;
         self.written.merge(&later.written, file);
         self.needs_order |= later.needs_order;
         self.has_short_years |= later.has_short_years;

@@ -1,6 +1,7 @@
 //! Compares the sample of a text file with the types and spellings that the manifest of its dataset records.
 
 use super::{Inferred, needed_order};
+use crate::cell::MomentKind;
 use quipu_spec::job::{ColumnType, Spelling, TableColumn};
 
 /// Replaces the inferred type of a text file's column with `ty`, the type that the file's writer declared.
@@ -30,6 +31,10 @@ impl Inferred {
             // The writer could not tell the day from the month, but the other files may.
             (ColumnType::String, _) if has_dates && seen.needs_order => {}
             (ColumnType::String | ColumnType::Decimal(_) | ColumnType::Boolean, _) => declare_type(self, index, ty),
+            // The file has times with and without an offset.
+            (ColumnType::Timestamp, ColumnType::String) if seen.iso_moments == seen.filled() => {
+                declare_type(self, index, ty);
+            }
             // `07` is a valid float, but not a valid int.
             (ColumnType::Int, _) if seen.codes > 0 => {}
             (ColumnType::Int | ColumnType::Float, ColumnType::String)
@@ -42,6 +47,17 @@ impl Inferred {
             }
             _ => {}
         }
+    }
+
+    /// Returns the kind of dates or timestamps that inference has found in the column at `index`.
+    pub fn moment_kind(&self, index: usize) -> Option<MomentKind> {
+        *self.moments.get(index)?
+    }
+
+    /// Returns whether the cells of the column at `index` are dates whose values depend on the order of day and month.
+    pub fn needs_date_order(&self, index: usize) -> bool {
+        let seen = &self.sample.evidence[index];
+        seen.needs_order && seen.dates.iter().any(|tally| tally.count == seen.filled())
     }
 
     /// Returns whether a cell of the column at `index` may be valid both as it was `written` and as it is `read`, with
