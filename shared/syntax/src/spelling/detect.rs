@@ -112,6 +112,8 @@ struct Level {
     /// Whether the first element is an assignment with `=`.
     assigns: bool,
     has_separator: bool,
+    /// Whether the opening parenthesis begins the enclosing level.
+    is_first: bool,
 }
 
 /// Returns whether the tokens have a type error whatever the variables are: `a < b < c` applies `<` to a boolean, and
@@ -126,7 +128,8 @@ pub(super) fn must_fail(tokens: &[FormulaToken], vocabulary: Vocabulary<'_>) -> 
             Kind::Open => {
                 let callee = tokens.get(at.wrapping_sub(1)).filter(|before| before.kind == Kind::Function);
                 let needs_boolean = callee.map_or(is_logic(at.wrapping_sub(1)), |callee| callee.name == "if");
-                let inner = Level { needs_boolean, ..Level::default() };
+                let is_first = matches!(kind_at(tokens, at.wrapping_sub(1)), None | Some(Kind::Open));
+                let inner = Level { needs_boolean, is_first, ..Level::default() };
                 outer.push((std::mem::replace(&mut level, inner), callee.is_some()));
             }
             Kind::Close => {
@@ -134,7 +137,10 @@ pub(super) fn must_fail(tokens: &[FormulaToken], vocabulary: Vocabulary<'_>) -> 
                 if level.assigns && (level.needs_boolean || (!is_call && is_logic(at + 1))) {
                     return true;
                 }
-                level = parent;
+                // Parentheses around a whole element have its value.
+                let is_whole = matches!(kind_at(tokens, at + 1), None | Some(Kind::Close | Kind::Comma));
+                let assigns = level.assigns && level.is_first && is_whole && !is_call && !level.has_separator;
+                level = Level { assigns: parent.assigns || assigns, ..parent };
             }
             Kind::Comma => (level.orders, level.has_separator) = (false, true),
             Kind::Semicolon => level = Level { has_separator: true, ..Level::default() },
