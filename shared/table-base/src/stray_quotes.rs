@@ -4,7 +4,7 @@ use crate::cell::trim;
 
 /// Returns whether `quoted` seems to span two rows, because it contains both a line end and a delimiter. `quoted` is
 /// the text between the quotes of a field that has more text after its closing quote.
-pub fn joins_rows(quoted: &[u8], delimiter: u8) -> bool {
+fn joins_rows(quoted: &[u8], delimiter: u8) -> bool {
     memchr::memchr2(b'\n', b'\r', quoted).is_some() && quoted.contains(&delimiter)
 }
 

@@ -45,7 +45,6 @@ pub use layout::{HeaderDoubt, TextLayout, delimiter_of};
 pub use projection::TableProjection;
 pub use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 pub use quipu_table_base::names::{displaced, is_positional, variable_of, variables as variables_of, words};
-pub use quipu_table_base::stray_quotes::joins_rows;
 pub use quipu_table_base::{BLOCK_BYTES_MAX, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning, cell};
 pub use quotes::quote_warning;
 pub use read::TableReader;

@@ -5,7 +5,7 @@ use super::frames::ZstdFrames;
 use super::guesses::LayoutGuesses;
 use super::json::{JsonRows, is_json_array};
 use super::options::TableUse;
-use super::rewrite::rewrite;
+use super::rewrite::{rewrite, write_empty_lines};
 use bzip2::bufread::MultiBzDecoder;
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
@@ -361,10 +361,9 @@ impl Dialect {
             .build(unpacked);
         let (head, mut decoded) = with_head(Readable { source: decoded, encoding, matched: 0 })?;
         let line_end = if head.contains(&b'\r') && !head.contains(&b'\n') { b'\r' } else { b'\n' };
-        for _ in 0..self.skip_lines.unwrap_or(0) {
-            if decoded.skip_until(line_end)? == 0 {
-                break;
-            }
+        let mut skipped = 0;
+        while skipped < self.skip_lines.unwrap_or(0) && decoded.skip_until(line_end)? > 0 {
+            skipped += 1;
         }
         let (head, mut text) = with_head(decoded)?;
         let arrangement = self.arrangement(&head, head.len() < HEAD_BYTES, facts)?;
@@ -381,7 +380,10 @@ impl Dialect {
                 self.rewrites_cells() || layout.width.is_some() || layout.has_padded_quotes
             }
         };
-        let keeps_lines = self.skip_lines.unwrap_or(0) == 0 && !is_rewritten;
+        let keeps_lines = match arrangement {
+            Arrangement::Csv(_) => !self.no_header && self.names.is_empty(),
+            _ => skipped == 0 && !is_rewritten,
+        };
         let (delimiter, guesses) = (arrangement.delimiter(), arrangement.guesses(&head));
         let (made, dialect) = (MadeCopy { delimiter, notes, guesses, guessed, keeps_lines }, self.clone());
         let write = move |out: &mut dyn Write| {
@@ -391,13 +393,12 @@ impl Dialect {
                 Arrangement::Json(rows) => rows.write_lines(text, &mut out)?,
                 Arrangement::Csv(layout) => {
                     io::copy(&mut text.by_ref().take(layout.start as u64), &mut io::sink())?;
+                    // Empty lines replace the skipped ones, so that the rows keep their line numbers.
+                    let titles = head[..layout.start].iter().filter(|byte| **byte == b'\n').count();
+                    write_empty_lines(skipped + titles as u64, &mut out)?;
                     if is_rewritten {
                         rewrite(&dialect, layout, &mut text, &mut out)?;
                     } else {
-                        // Write a blank line for each skipped title line, so that the rows keep their line numbers.
-                        out.write_all(&Vec::from_iter(
-                            head[..layout.start].iter().copied().filter(|byte| *byte == b'\n'),
-                        ))?;
                         io::copy(&mut text, &mut out)?;
                     }
                 }
@@ -522,11 +523,15 @@ mod tests {
         for (options, from, to) in [
             ("--no-header", "1,2\n3,4\n", "c1,c2\n1,2\n3,4\n"),
             ("--names a,b", "1,2\n3,4\n", "a,b\n1,2\n3,4\n"),
-            ("--skip-lines 2", "made by\n\na,b\n1,2\n", "a,b\n1,2\n"),
-            ("--skip-lines 2", "made by\r\ra,b\r1,2\r", "a,b\r1,2\r"),
-            ("--skip-lines 2", "made by\r\n\r\na,b\r\n", "a,b\r\n"),
-            ("--skip-lines 1 --names x", "7\n1\n", "x\n1\n"),
-            ("--comment #", "# one\na,b\n#two\n1,2\n", "a,b\n1,2\n"),
+            ("--skip-lines 2", "made by\n\na,b\n1,2\n", "\n\na,b\n1,2\n"),
+            ("--skip-lines 2", "made by\r\ra,b\r1,2\r", "\n\na,b\r1,2\r"),
+            ("--skip-lines 2", "made by\r\n\r\na,b\r\n", "\n\na,b\r\n"),
+            ("--skip-lines 1 --names x", "7\n1\n", "\nx\n1\n"),
+            ("--comment #", "# one\na,b\n#two\n1,2\n", "\na,b\n\n1,2\n"),
+            ("--comment #", "a,b\r\n#two\r\n\r\n1,\"x\r\ny\"\r\n2,z\r\n", "a,b\n\n\n1,\"x\r\ny\"\n2,z\n"),
+            ("--pad", "a,b\n\" \",1\n\"\n\", \n\" \"\n", "a,b\n ,1\n\"\n\", \n\" \",\n"),
+            ("--pad", "a,b\n\"\"\"A\"\" b\" c,5\" d\n", "a,b\n\"\"\"A\"\" b\" c,\"5\"\" d\"\n"),
+            ("--quote '", "a,b\n'x' y,'x'\"y\n", "a,b\n\"x\" y,\"x\"\"y\"\n"),
             ("--quote '", "a,b\n'1,5',2\n", "a,b\n\"1,5\",2\n"),
             ("--quote ' --names a,b,c", "1,'x,y','u;v'\n2,z,'w;'\n", "a,b,c\n1,\"x,y\",u;v\n2,z,w;\n"),
             ("--quote none", "a;b\n\"x;2\n\"y;3\n", "a;b\n\"\"\"x\";2\n\"\"\"y\";3\n"),
@@ -541,7 +546,7 @@ mod tests {
             ("", "Title\n\na,b\n1,2\n", "\n\na,b\n1,2\n"),
             ("", "a,b\n1,2,\n3,,\n", "a,b\n1,2\n3,\n"),
             ("", "a, b\n1, \"x, y\"\n", "a,b\n1,\"x, y\"\n"),
-            ("--comment #", "# a, b\na;b\n1;2\n", "a;b\n1;2\n"),
+            ("--comment #", "# a, b\na;b\n1;2\n", "\na;b\n1;2\n"),
             ("--comment #", "a\n1\n#x", "a\n1\n"),
             ("--pad", "a;b;c\n1;2\n1;2;3\n", "a;b;c\n1;2;\n1;2;3\n"),
             ("--pad --names x,y,z", "1,2\n1,2,3\n", "x,y,z\n1,2,\n1,2,3\n"),

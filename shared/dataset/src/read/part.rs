@@ -286,7 +286,8 @@ impl<'a> PartReader<'a> {
             return Err(DatasetError::InvalidOptions {
                 message: format!("{name} can't be --shared: nodes read files as they are"),
                 hint: Some(
-                    "leave --shared out, or write the file as UTF-8, uncompressed and with its header in the first line",
+                    "leave --shared out; it needs uncompressed UTF-8 with the header in the first line, and none of --null, \
+                     --pad, --comment, --quote, --no-header, --names, --skip-lines, --skip-footer and --encoding",
                 ),
             });
         }

@@ -4,12 +4,12 @@ use super::dialect::{Dialect, Quote};
 use quipu_calc::render::end_csv_record;
 use quipu_calc::render::record::{csv_line, write_field};
 use quipu_calc::table::cell::{CellKind, classify, trim};
-use quipu_calc::table::{RECORD_BYTES_MAX, TextLayout, joins_rows};
+use quipu_calc::table::{RECORD_BYTES_MAX, TextLayout};
 use std::collections::VecDeque;
 use std::io::{self, BufRead, Write};
 
 /// Rewrites the records of `source`, which starts at the header, as standard CSV, applying the `dialect` options and
-/// the detected `layout`.
+/// the detected `layout`. An empty line replaces each skipped one, so that rows keep their line numbers below a header.
 pub(super) fn rewrite(
     dialect: &Dialect,
     layout: TextLayout,
@@ -26,6 +26,7 @@ pub(super) fn rewrite(
     }
     let names = column_names(dialect, record.ends.len())?;
     let columns = names.as_ref().map_or(record.ends.len(), Vec::len);
+    write_empty_lines(std::mem::take(&mut record.skipped_lines), out)?;
     out.write_all(&match &names {
         Some(names) => csv_line(names, delimiter),
         None => csv_line(record.cells().map(|(cell, _)| cell), delimiter),
@@ -34,14 +35,21 @@ pub(super) fn rewrite(
     while has_row {
         line.clear();
         write_row(dialect, &record, columns, delimiter, &mut line);
-        held.push_back(std::mem::take(&mut line));
-        if let Some(oldest) = (held.len() > usize::from(dialect.skip_footer)).then(|| held.pop_front()).flatten() {
+        held.push_back((record.skipped_lines, std::mem::take(&mut line)));
+        if let Some((skipped, oldest)) =
+            (held.len() > usize::from(dialect.skip_footer)).then(|| held.pop_front()).flatten()
+        {
+            write_empty_lines(skipped, out)?;
             out.write_all(&oldest)?;
             line = oldest;
         }
         has_row = next(&mut record)?;
     }
     Ok(())
+}
+
+pub(super) fn write_empty_lines(count: u64, out: &mut dyn Write) -> io::Result<()> {
+    (0..count).try_for_each(|_| out.write_all(b"\n"))
 }
 
 /// Returns the column names from `--names`, or `c1`, `c2` and so on for `--no-header`. Returns `None` if the file has a
@@ -56,14 +64,22 @@ fn column_names(dialect: &Dialect, cells: usize) -> io::Result<Option<Vec<String
 }
 
 fn write_row(dialect: &Dialect, record: &Record, columns: usize, delimiter: u8, line: &mut Vec<u8>) {
-    for (index, (cell, is_quoted)) in record.cells().enumerate() {
-        let text = cell.trim_ascii();
-        if text.is_empty() || dialect.null.iter().any(|null| null.as_bytes() == text) {
+    for (index, (cell, quoted)) in record.cells().enumerate() {
+        // Quotes tell type inference that a number may be text. Text after the closing quote gets a warning, or fails
+        // its row, as it does in a file that is not rewritten.
+        let keeps_quotes = |length: &usize| match cell.get(*length) {
+            Some(next) => *next != b'"',
+            None => matches!(classify(cell), CellKind::Int | CellKind::Float),
+        };
+        if dialect.null.iter().any(|null| null.as_bytes() == cell.trim_ascii()) {
             write_field(line, index, b"", delimiter);
-        } else if is_quoted && matches!(classify(cell), CellKind::Int | CellKind::Float) {
-            // Keep the quotes around a number, because they tell type inference that the value may be text.
+        } else if let Some((inside, after)) = quoted.filter(keeps_quotes).map(|length| cell.split_at(length)) {
             write_field(line, index, b"", delimiter);
-            line.extend(b"\"".iter().chain(cell).chain(b"\""));
+            line.push(b'"');
+            for part in inside.split_inclusive(|byte| *byte == b'"') {
+                line.extend(part.iter().chain(part.last().filter(|byte| **byte == b'"')));
+            }
+            line.extend(b"\"".iter().chain(after));
         } else {
             write_field(line, index, cell, delimiter);
         }
@@ -78,19 +94,21 @@ fn write_row(dialect: &Dialect, record: &Record, columns: usize, delimiter: u8, 
 struct Record {
     /// The text of all cells.
     text: Vec<u8>,
-    /// For each cell, its end offset in `text` and whether it was quoted.
-    ends: Vec<(u32, bool)>,
+    /// For each cell, its end offset in `text`, and that of its quoted part if it has one.
+    ends: Vec<(u32, Option<u32>)>,
+    /// The number of empty lines and comments before the record.
+    skipped_lines: u64,
+    /// Whether the last line ended with a carriage return, to which a following line feed belongs.
+    has_return: bool,
 }
 
 impl Record {
-    fn cells(&self) -> impl Iterator<Item = (&[u8], bool)> {
+    /// Returns the text of each cell, and the length of its quoted part.
+    fn cells(&self) -> impl Iterator<Item = (&[u8], Option<usize>)> {
         let starts = std::iter::once(0).chain(self.ends.iter().map(|(end, _)| *end));
-        starts.zip(&self.ends).map(|(start, (end, is_quoted))| (&self.text[start as usize..*end as usize], *is_quoted))
-    }
-
-    /// Returns the text that has been read so far for the current, unfinished cell.
-    fn open_cell(&self) -> &[u8] {
-        &self.text[self.ends.last().map_or(0, |(end, _)| *end as usize)..]
+        starts.zip(&self.ends).map(|(start, (end, quoted))| {
+            (&self.text[start as usize..*end as usize], quoted.map(|end| (end - start) as usize))
+        })
     }
 
     /// Drops the cells beyond `width`, if they are all blank.
@@ -101,9 +119,9 @@ impl Record {
     }
 
     /// Ends the last cell. Returns false, and clears the record, if it has only blanks and delimiters.
-    fn finish(&mut self, is_quoted: bool) -> bool {
-        self.ends.push((self.text.len() as u32, is_quoted));
-        let has_content = !trim(&self.text).is_empty() || self.ends.iter().any(|(_, is_quoted)| *is_quoted);
+    fn finish(&mut self, quoted_end: Option<u32>) -> bool {
+        self.ends.push((self.text.len() as u32, quoted_end));
+        let has_content = !trim(&self.text).is_empty() || self.ends.iter().any(|(_, quoted)| quoted.is_some());
         if !has_content {
             self.text.clear();
             self.ends.clear();
@@ -135,11 +153,12 @@ impl Syntax {
     fn read(&self, source: &mut dyn BufRead, record: &mut Record) -> io::Result<bool> {
         record.text.clear();
         record.ends.clear();
-        let (mut state, mut is_quoted, mut spans_rows) = (State::FieldStart, false, false);
+        record.skipped_lines = 0;
+        let (mut state, mut quoted_end) = (State::FieldStart, None);
         loop {
             let bytes = source.fill_buf()?;
             if bytes.is_empty() && state != State::Quoted {
-                return Ok(record.finish(is_quoted));
+                return Ok(record.finish(quoted_end));
             }
             if bytes.is_empty() {
                 return Err(io::Error::other("a quote is opened and never closed; --quote none takes quotes as text"));
@@ -150,41 +169,35 @@ impl Syntax {
                 )));
             }
             for (at, byte) in bytes.iter().copied().enumerate() {
-                let is_quote = Some(byte) == self.quote;
+                let (is_quote, follows_return) = (Some(byte) == self.quote, record.has_return);
+                record.has_return = byte == b'\r';
                 state = match state {
-                    State::Quoted if is_quote => State::Closed,
+                    State::Quoted if is_quote => {
+                        quoted_end = Some(record.text.len() as u32);
+                        State::Closed
+                    }
                     State::Quoted | State::Closed if is_quote || state == State::Quoted => {
                         record.text.push(byte);
                         State::Quoted
                     }
+                    _ if byte == b'\n' && follows_return => state,
                     _ if matches!(byte, b'\n' | b'\r') => {
-                        if record.finish(is_quoted) {
+                        if record.finish(quoted_end) {
                             source.consume(at + 1);
                             return Ok(true);
                         }
+                        record.skipped_lines += 1;
                         State::FieldStart
                     }
                     State::Comment => State::Comment,
                     State::FieldStart if record.ends.is_empty() && Some(byte) == self.comment => State::Comment,
                     _ if byte == self.delimiter => {
-                        record.ends.push((record.text.len() as u32, std::mem::take(&mut is_quoted)));
+                        record.ends.push((record.text.len() as u32, quoted_end.take()));
                         State::FieldStart
                     }
-                    State::FieldStart if is_quote => {
-                        is_quoted = true;
-                        State::Quoted
-                    }
+                    State::FieldStart if is_quote => State::Quoted,
                     State::FieldStart if byte == b' ' && self.skips_blanks => State::FieldStart,
                     _ => {
-                        spans_rows = match state {
-                            State::Closed => joins_rows(record.open_cell(), self.delimiter),
-                            _ => spans_rows && state == State::Plain,
-                        };
-                        if spans_rows && !b" \t".contains(&byte) {
-                            return Err(io::Error::other(
-                                "a quote opens a cell and is closed within a later row; --quote none takes quotes as text",
-                            ));
-                        }
                         record.text.push(byte);
                         State::Plain
                     }
