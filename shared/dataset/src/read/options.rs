@@ -174,7 +174,7 @@ impl TableUse {
         let roles = RoleFinder::find_in_job(spec, partitions, &limits.formula);
         let calculated = roles.iter().filter(|(_, own)| own.contains(&ColumnRole::Calculated));
         let calculated = Some(calculated.map(|(name, _)| name.clone()).collect());
-        let comparisons = spec.formulas().flat_map(LiteralComparison::find).collect();
+        let comparisons = spec.formulas().flat_map(|formula| LiteralComparison::find(formula, &bindings)).collect();
         let is_null_text = |text: &str| text.eq_ignore_ascii_case("null");
         let names_null_text = spec.formulas().any(|formula| formula.split(['"', '\'']).skip(1).any(is_null_text));
         let copies_all = spec.format != RowFormat::Plain && spec.select.is_empty() && !spec.reduces();
@@ -204,7 +204,7 @@ impl TableUse {
         let (formulas, keys): (Vec<_>, Vec<_>) = (formulas.collect(), keys.collect());
         let words = formulas.iter().flat_map(|text| table::words(text)).chain(keys.iter().copied());
         let roles = RoleFinder::find_in_formulas(&formulas, &keys, limits);
-        let comparisons = formulas.iter().copied().flat_map(LiteralComparison::find).collect();
+        let comparisons = formulas.iter().flat_map(|formula| LiteralComparison::find(formula, &[])).collect();
         Self { words: words.map(str::to_owned).collect(), comparisons, roles, types_all: true, ..Self::default() }
     }
 

@@ -51,7 +51,7 @@ impl PartReader<'_> {
             match given_type(&types, key) {
                 Some(ColumnType::String) => {}
                 Some(_) => read_as_null(&mut valued, index, |text| is_null_word(text.as_bytes())),
-                None if may_pad && !needs_text => read_null_word(&mut valued, index, key),
+                None if !needs_text => read_null_word(&mut valued, (index, key), may_pad, written),
                 None => {}
             }
             respell_partition(
@@ -93,15 +93,20 @@ impl PartReader<'_> {
     }
 }
 
-/// Reads `NULL` in the partition column `key` as a null, as DuckDB does, if its other values are ints or dates.
-fn read_null_word(files: &mut [Valued], index: usize, key: &str) {
+/// Reads another program's `NULL` in the partition column `key` as a null, as DuckDB does, if the other values are ints
+/// or dates.
+fn read_null_word(files: &mut [Valued], (index, key): (usize, &str), may_pad: bool, written: &WrittenTypes) {
     let is_null = |text: &str| text.eq_ignore_ascii_case("null");
     let texts = || files.iter().filter_map(|(_, values)| values[index].as_deref());
-    if !texts().any(is_null) {
+    let is_string = |(file, values): &Valued| match values[index].as_deref() {
+        Some(text) if is_null(text) => !dataset_dirs(&file.name).is_empty(),
+        text => text.is_some() && written.get(&file.name, key) == Some(ColumnType::String),
+    };
+    if !texts().any(is_null) || files.iter().any(is_string) {
         return;
     }
     let others = BTreeSet::from_iter(texts().filter(|text| !is_null(text)));
-    if !others.is_empty() && PathColumn::new(key, &others, true, "").0.ty != ColumnType::String {
+    if !others.is_empty() && PathColumn::new(key, &others, may_pad, "").0.ty != ColumnType::String {
         read_as_null(files, index, is_null);
     }
 }

@@ -4,7 +4,7 @@ use super::given_type;
 use crate::cell::{MomentKind, is_long_int, parse_float};
 use crate::{ColumnRole, ColumnRoles, Inferred, TableWarning, words};
 use quipu_kernel::calendar::parse_timestamp;
-use quipu_spec::job::{ColumnType, TableColumn};
+use quipu_spec::job::{ColumnType, Scalar, TableColumn};
 use quipu_table_base::same_name;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -20,11 +20,12 @@ pub struct LiteralComparison {
 }
 
 impl LiteralComparison {
-    /// Returns the comparisons such as `x < 1.5` and `"a" == x` in `formula`.
-    pub fn find(formula: &str) -> Vec<Self> {
+    /// Returns the comparisons such as `x < 1.5`, `"a" == x`, `x in (1, 2)` and `x between 1 and 2` in `formula`. The
+    /// strings and floats among `constants` count as literals.
+    pub fn find(formula: &str, constants: &[(String, Scalar)]) -> Vec<Self> {
         const SIGNS: [char; 4] = ['<', '>', '=', '!'];
         const QUOTES: [char; 2] = ['"', '\''];
-        let ends_number = |c: char| !(c.is_alphanumeric() || ".-".contains(c));
+        let ends_number = |c: char| !(c.is_alphanumeric() || ".-_".contains(c));
         let order = |operator: &str| match operator {
             "<" | ">=" => Some(Ordering::Less),
             ">" | "<=" => Some(Ordering::Greater),
@@ -38,16 +39,21 @@ impl LiteralComparison {
             let after = after[name.len()..].trim_start_matches('`').trim_start();
             let (left, right) = (before.trim_end_matches(SIGNS), after.trim_start_matches(SIGNS));
             let mut add = |order, text: Option<&str>, number: Option<&str>| {
-                let literal = text.or(number).unwrap_or_default().to_owned();
-                found.push(Self { name: name.to_owned(), order, literal, is_text: text.is_some() });
+                let (literal, is_text) = match (text, constants.iter().find(|(own, _)| Some(own.as_str()) == number)) {
+                    (None, Some((_, Scalar::String(value)))) => (value.clone(), true),
+                    (None, Some((_, Scalar::Float(value)))) => (value.to_string(), false),
+                    _ => (text.or(number).unwrap_or_default().to_owned(), text.is_some()),
+                };
+                found.push(Self { name: name.to_owned(), order, literal, is_text });
             };
             if let Some(order) = order(&before[left.len()..]) {
                 let text = left.trim_end().strip_suffix(QUOTES).and_then(|text| text.rsplit(QUOTES).next());
                 add(order.reverse(), text, left.trim_end().rsplit(ends_number).next());
             }
-            if let Some(order) = order(&after[..after.len() - right.len()]) {
-                let text = right.trim_start().strip_prefix(QUOTES).and_then(|text| text.split(QUOTES).next());
-                add(order, text, right.trim_start().split(ends_number).next());
+            let signed = order(&after[..after.len() - right.len()]).map(|order| (order, right));
+            for (order, operand) in signed.into_iter().chain(listed_operands(after)) {
+                let text = operand.trim_start().strip_prefix(QUOTES).and_then(|text| text.split(QUOTES).next());
+                add(order, text, operand.trim_start().split(ends_number).next());
             }
         }
         found
@@ -62,6 +68,22 @@ impl LiteralComparison {
         let misses = |x: f64| f64::from(x as f32) != x && (x as f32).to_string().parse() == Ok(x);
         self.literal.parse().is_ok_and(misses)
     }
+}
+
+/// If `text` begins with `in (A, B, ..)` or `between A and B`, perhaps after `not`, returns the start of each operand, and
+/// the [order](LiteralComparison::order) that matters for it.
+fn listed_operands(text: &str) -> Vec<(Ordering, &str)> {
+    fn after<'t>(word: &str, text: &'t str) -> Option<&'t str> {
+        let (start, rest) = text.split_at_checked(word.len())?;
+        (start.eq_ignore_ascii_case(word) && !rest.starts_with(char::is_alphanumeric)).then(|| rest.trim_start())
+    }
+    let text = after("not", text).unwrap_or(text);
+    if let Some(low) = after("between", text) {
+        let high = low.match_indices(' ').find_map(|(at, _)| after("and", &low[at + 1..]));
+        return [(Ordering::Less, low)].into_iter().chain(high.map(|high| (Ordering::Greater, high))).collect();
+    }
+    let list = after("in", text).and_then(|list| list.strip_prefix(['(', '['])?.split([')', ']']).next());
+    list.into_iter().flat_map(|list| list.split(',')).map(|item| (Ordering::Equal, item)).collect()
 }
 
 impl Inferred {

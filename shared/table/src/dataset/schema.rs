@@ -36,7 +36,17 @@ impl PathColumn {
         // The empty text is null among ints or dates.
         let decisive = values.iter().filter(|text| !text.is_empty() || values.len() == 1);
         let found = decisive.map(type_of).reduce(|one, other| if one == other { one } else { ColumnType::String });
-        Self(TableColumn::new(name, variable, names::given_type(types, name).or(found).unwrap_or(ColumnType::Int)))
+        let mut column =
+            TableColumn::new(name, variable, names::given_type(types, name).or(found).unwrap_or(ColumnType::Int));
+        // Beside Parquet or Arrow files, the column needs an Arrow type, which has a fixed number of places.
+        if column.ty == ColumnType::Decimal(None) {
+            let places = |text: &&str| match scalar_of(&column, Some(text)) {
+                Ok(Scalar::Decimal(number)) => number.scale(),
+                _ => 0,
+            };
+            column.ty = ColumnType::Decimal(Some(values.iter().map(places).max().unwrap_or(0)));
+        }
+        Self(column)
     }
 
     /// Parses a partition value from its text in a path.

@@ -379,6 +379,14 @@ fn unite_types(
     inferred.apply_types(types)?;
     // `--types` may have appended columns for further JSON-lines keys, so move the partition columns back to the end.
     inferred.schema.columns[file_columns..].rotate_left(path_columns.len());
+    if format.is_columnar() {
+        // `--types` may have removed the places of a decimal, which its Arrow type needs.
+        for (column, PathColumn(own)) in inferred.schema.columns[file_columns..].iter_mut().zip(path_columns) {
+            if column.ty == ColumnType::Decimal(None) {
+                column.ty = own.ty;
+            }
+        }
+    }
     check_schema(&inferred.schema)?;
     Ok(inferred)
 }
