@@ -597,8 +597,13 @@ impl JobProgram {
         self.stringified_columns_with(&is_stringified)
     }
 
-    /// Like [`Self::stringified_columns`], for the types that `is_wanted` accepts.
-    pub fn stringified_columns_with(&self, is_wanted: &dyn Fn(FormulaType) -> bool) -> Vec<String> {
+    /// Returns the names of the decimal columns whose scale varies, in a columnar output of rows or groups.
+    pub fn varying_decimals(&self) -> Vec<String> {
+        let rows = self.stringified_columns_with(&|ty| ty == FormulaType::One(ColumnType::Decimal(None)));
+        if self.spec.reduces() { self.shape.stringified_columns().map(String::from).collect() } else { rows }
+    }
+
+    fn stringified_columns_with(&self, is_wanted: &dyn Fn(FormulaType) -> bool) -> Vec<String> {
         let Some(output) = &self.output else { return Vec::new() };
         let layout = self.typed_layout().into_owned().with_computed(&self.hidden_columns());
         let type_of = |cell: &OutputCell| match cell {

@@ -19,6 +19,8 @@ use std::path::{Path, PathBuf};
 const LISTED_FACTOR: usize = 20;
 /// The maximum number of attempts to list the inputs while their datasets are being overwritten.
 const LISTINGS_MAX: u32 = 10;
+/// The longest chain of symbolic links that Linux follows.
+const LINKS_MAX: usize = 40;
 
 /// The files of one input.
 enum InputFiles {
@@ -220,7 +222,7 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
     // The types are taken first, because a link's name need not show the run that wrote its target.
     let types = manifests.types();
     for file in &files {
-        if let Some(target) = linked_run_file(file, &manifests) {
+        for target in linked_run_files(file, &manifests) {
             named.extend(version_of_named(&target, &mut manifests)?);
         }
     }
@@ -240,13 +242,16 @@ fn version_of_named(name: &str, manifests: &mut CommittedFiles) -> Result<Option
     }
 }
 
-/// Returns the real path of a run's file, if `file` reaches it through a link that bypasses its dataset's directory.
-fn linked_run_file(file: &FoundFile, manifests: &CommittedFiles) -> Option<String> {
-    let FileOrigin::Path { path, may_be_link: true } = &file.origin else { return None };
+/// If `file` reaches a run's file through links that bypass its dataset's directory, returns the other paths of that
+/// file. The real path alone is not enough, because a partition may itself be a link.
+fn linked_run_files(file: &FoundFile, manifests: &CommittedFiles) -> Vec<String> {
+    let FileOrigin::Path { path, may_be_link: true } = &file.origin else { return Vec::new() };
     let is_linked = match run_of(&file.name) {
         Some(_) => manifests.root_of(&absolute(&file.name)).is_none(),
         None => path.is_symlink(),
     };
-    let target = is_linked.then(|| path.canonicalize().ok())??.into_os_string().into_string().ok()?;
-    run_of(&target).is_some().then_some(target)
+    let Some(real) = is_linked.then(|| path.canonicalize().ok()).flatten() else { return Vec::new() };
+    let target = |link: &PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
+    let paths = std::iter::successors(target(path), target).take(LINKS_MAX).chain([real]);
+    paths.filter_map(|path| path.into_os_string().into_string().ok()).filter(|path| run_of(path).is_some()).collect()
 }

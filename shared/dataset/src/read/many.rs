@@ -71,7 +71,7 @@ impl PartReader<'_> {
             let inferred = self.infer(&ready, INFER_ROWS_MAX).map_err(failure)?;
             let mut parts = [(ready, Arc::new(inferred))];
             self.fill_empty_columns(&mut parts)?;
-            restore_types(&mut parts, written);
+            restore_types(&mut parts, written, &self.options.types_text());
             let cuts = self.int96_warnings(&parts);
             let [(ready, inferred)] = parts;
             let mut inferred = Arc::unwrap_or_clone(inferred);
@@ -124,7 +124,7 @@ impl PartReader<'_> {
             (count, parts) = (listed, open(files)?);
         }
         self.fill_empty_columns(&mut parts)?;
-        restore_types(&mut parts, written);
+        restore_types(&mut parts, written, &self.options.types_text());
         let skipped = drop_other_texts(&mut parts, paths);
         let named: Vec<_> = parts.iter().map(|(ready, inferred)| (ready.part.name.as_str(), &**inferred)).collect();
         self.check_file_column(&named, columns)?;
@@ -213,7 +213,7 @@ impl PartReader<'_> {
         let indexes: BTreeSet<_> = (0..CONSULTED_FILES_MAX).map(spaced).collect();
         let mut parts = Vec::from_iter(indexes.into_iter().filter_map(look));
         self.copied.store(copied, Ordering::Relaxed);
-        restore_types(&mut parts, written);
+        restore_types(&mut parts, written, &self.options.types_text());
         parts
     }
 

@@ -4,7 +4,7 @@ use super::many::{InferredPart, Valued};
 use crate::dir::WrittenTypes;
 use crate::error::DatasetError;
 use quipu_calc::table::columnar::same_name;
-use quipu_calc::table::dataset::{WrittenColumn, declare_type};
+use quipu_calc::table::dataset::{WrittenColumn, declare_type, given_type};
 use quipu_calc::table::{Inferred, TableWarning};
 use quipu_spec::dataset::run_of;
 use quipu_spec::job::{ColumnType, DateOrder, Spelling};
@@ -47,14 +47,16 @@ pub(super) fn respell_partition(
     }
 }
 
-/// For the text files of datasets, restores the column types that their manifests record.
-pub(super) fn restore_types(parts: &mut [InferredPart], written: &WrittenTypes) {
+/// For the text files of datasets, restores the column types that their manifests record. Strings keep their
+/// detected spelling if the user's `types` converts them.
+pub(super) fn restore_types(parts: &mut [InferredPart], written: &WrittenTypes, types: &str) {
     let dates = written.date_columns();
     for (ready, part) in parts.iter_mut().filter(|(_, part)| !part.schema.format.is_columnar()) {
         for index in 0..part.schema.columns.len() {
             let name = &part.schema.columns[index].name;
             if let Some(ty) = written.get(&ready.part.name, name)
                 && !part.empty.contains(&index)
+                && (ty != ColumnType::String || given_type(types, name).is_none_or(|given| given == ty))
             {
                 let has_dates = dates.contains(&name.trim().to_lowercase());
                 Arc::make_mut(part).restore_type(index, ty, has_dates);

@@ -435,7 +435,7 @@ impl DatasetWriter {
     /// Records the types and spellings of the run's columns.
     fn plan_columns(&mut self) {
         let program = typed_program(&self.spec, &self.limits);
-        self.run.columns = self.planned_types(program.as_ref());
+        self.run.columns = output_types(program.as_ref(), &self.splitter.partition_by);
         if let Some(program) = &program
             && self.splitter.format != RowFormat::Parquet
         {
@@ -443,16 +443,6 @@ impl DatasetWriter {
             self.record_decimals(program);
         }
         self.run.spellings = program.map(|program| self.planned_spellings(&program)).unwrap_or_default();
-    }
-
-    /// Returns the formula type of each output column of the [`typed_program`]. Groups that are written as text
-    /// have types only for their partition columns, and readers infer the others.
-    fn planned_types(&self, program: Option<&JobProgram>) -> BTreeMap<String, String> {
-        let mut types = output_types(program, &self.splitter.partition_by);
-        if self.spec.reduces() && self.spec.format != RowFormat::Parquet {
-            types.retain(|name, _| self.is_partition(name));
-        }
-        types
     }
 
     /// Returns whether the job has read files of its output dataset.

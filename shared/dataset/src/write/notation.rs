@@ -197,13 +197,22 @@ impl DatasetWriter {
 
     /// Returns the names, types and spellings of a run's columns other than partitions, by their folded names.
     fn file_columns(&self, run: &DatasetRun, options: InferOptions) -> BTreeMap<String, (String, WrittenColumn)> {
-        let mut columns = Vec::from_iter(run.columns.keys().filter_map(|name| Some((name.clone(), run.column(name)?))));
+        // The strings beside this run's decimals may be decimals too; see `follow_string_decimals`.
+        let type_of = |name: &str| match (run.column(name)?.ty, self.run.column(name).map(|own| own.ty)) {
+            (ColumnType::String, Some(own @ ColumnType::Decimal(None))) => Some(own),
+            (recorded, _) => Some(recorded),
+        };
+        let recorded = |name: &String| {
+            let spelling = run.spellings.get(name).copied().unwrap_or_default();
+            Some((name.clone(), WrittenColumn::new(type_of(name)?, spelling)))
+        };
+        let mut columns = Vec::from_iter(run.columns.keys().filter_map(recorded));
         if !self.knows_spellings(run)
             && let Some((head, is_whole)) = self.sample(run)
             && let Some(inferred) = infer_written(&head, is_whole, options)
         {
             columns.extend(inferred.schema.columns.into_iter().map(|column| {
-                let ty = run.column(&column.name).map_or(column.ty, |recorded| recorded.ty);
+                let ty = type_of(&column.name).unwrap_or(column.ty);
                 (column.name, WrittenColumn::new(ty, column.spelling))
             }));
         }

@@ -10,7 +10,6 @@ use super::{DatasetWriter, empty_results};
 use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
 use arrow_schema::DataType;
-use quipu_calc::formula::FormulaType;
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::common_text_type;
@@ -46,28 +45,30 @@ impl DatasetWriter {
         let Some((own, earlier)) = manifest.runs.split_last() else { return Ok(()) };
         for (name, new) in &own.columns {
             let (mut fitting, mut conflicting) = (Vec::new(), Vec::new());
-            // Other strings would turn a column of dates into one of strings.
-            let may_follow_dates = LazyCell::new(|| {
-                new != ColumnType::String.name()
-                    || self.sampled(own, name, options).is_none_or(|(head, index)| head.needs_date_order(index))
-            });
-            let fits = |old| have_common_type(old, new) && (!matches!(old, "date" | "timestamp") || *may_follow_dates);
-            for run in earlier.iter().rev() {
-                match type_in(run, name) {
-                    Some(old) if fits(old) => fitting.push(run),
-                    Some(old) => conflicting.push((run, old)),
-                    None => {}
-                }
+            let sampled = |run| self.sampled(run, name, options);
+            let lacks_order = LazyCell::new(|| sampled(own).is_none_or(|(head, index)| head.needs_date_order(index)));
+            for (run, old) in earlier.iter().rev().filter_map(|run| Some((run, type_in(run, name)?))) {
+                // Readers would unite the first two pairs, but committed values would become strings or be rounded.
+                let fits = match (old, new.as_str()) {
+                    ("date" | "timestamp", "string") => *lacks_order,
+                    ("decimal", "float") => false,
+                    _ => have_common_type(old, new),
+                };
+                if fits { fitting.push(run) } else { conflicting.push((run, old)) }
             }
-            let sampled = |run| self.sampled(run, name, options).map(|(head, index)| head.schema.columns[index].ty);
             let has_values = |run| sampled(run).is_some();
             if conflicting.is_empty() || !has_values(own) || fitting.into_iter().any(has_values) {
                 continue;
             }
-            // Some releases record times of day as ints, although their files have strings.
-            let may_be_times = |old| (old, new.as_str()) == (ColumnType::Int.name(), ColumnType::String.name());
-            let differs = |run, old| sampled(run).is_some_and(|ty| ty != ColumnType::String || !may_be_times(old));
-            if let Some((_, old)) = conflicting.into_iter().find(|(run, old)| differs(run, *old)) {
+            // Readers get strings for timestamps with nanoseconds, and for the times of day that some releases record as ints.
+            let differs = |&(run, old): &_| {
+                sampled(run).is_some_and(|(mut head, index)| {
+                    head.restore_type(index, ColumnType::Timestamp, false);
+                    let is_text = head.schema.columns[index].ty == ColumnType::String && !head.needs_date_order(index);
+                    !(is_text && matches!((old, new.as_str()), ("int" | "timestamp", "string")))
+                })
+            };
+            if let Some((_, old)) = conflicting.into_iter().find(differs) {
                 return Err(self.type_conflict(name, old, new));
             }
         }
@@ -107,10 +108,9 @@ impl DatasetWriter {
     /// Records the decimals without a fixed number of places, which Parquet would hold as strings. Their type decides
     /// whether the run records their spelling.
     pub(super) fn record_decimals(&mut self, program: &JobProgram) {
-        let ty = ColumnType::Decimal(None);
-        for name in program.stringified_columns_with(&|own| own == FormulaType::One(ty)) {
+        for name in program.varying_decimals() {
             if !self.is_partition(&name) {
-                self.run.columns.insert(name, ty.name().into());
+                self.run.columns.entry(name).and_modify(|ty| *ty = ColumnType::Decimal(None).name().into());
             }
         }
     }
@@ -124,7 +124,6 @@ pub(super) fn follow_string_decimals(run: &mut DatasetRun, kept: &Manifest) {
         let mut types = kept.runs.iter().filter(|old| old.has_rows()).filter_map(|old| type_in(old, name)).peekable();
         if types.peek().is_some() && types.all(|old| old == string) {
             *ty = string.into();
-            run.spellings.remove(name);
         }
     }
 }
