@@ -23,6 +23,12 @@ impl Field {
     /// A sentinel for a cell whose text is not a range of the file, such as one with escapes. It counts as non-empty.
     pub const NOT_PLAIN: Self = Self { start: usize::MAX, end: 0 };
 
+    /// Returns the offsets of the field's raw bytes.
+    #[inline]
+    pub fn range(self) -> Range<usize> {
+        self.start..self.end
+    }
+
     /// Whether the field has no bytes.
     #[inline]
     pub fn is_empty(self) -> bool {

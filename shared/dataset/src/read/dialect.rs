@@ -5,7 +5,7 @@ use super::frames::ZstdFrames;
 use super::guesses::LayoutGuesses;
 use super::json::{JsonRows, is_json_array};
 use super::options::TableUse;
-use super::rewrite::{rewrite, write_empty_lines};
+use super::rewrite::rewrite;
 use bzip2::bufread::MultiBzDecoder;
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
@@ -395,7 +395,7 @@ impl Dialect {
                     io::copy(&mut text.by_ref().take(layout.start as u64), &mut io::sink())?;
                     // Empty lines replace the skipped ones, so that the rows keep their line numbers.
                     let titles = head[..layout.start].iter().filter(|byte| **byte == b'\n').count();
-                    write_empty_lines(skipped + titles as u64, &mut out)?;
+                    io::copy(&mut io::repeat(b'\n').take(skipped + titles as u64), &mut out)?;
                     if is_rewritten {
                         rewrite(&dialect, layout, &mut text, &mut out)?;
                     } else {
@@ -528,18 +528,19 @@ mod tests {
             ("--skip-lines 2", "made by\r\n\r\na,b\r\n", "\n\na,b\r\n"),
             ("--skip-lines 1 --names x", "7\n1\n", "\nx\n1\n"),
             ("--comment #", "# one\na,b\n#two\n1,2\n", "\na,b\n\n1,2\n"),
-            ("--comment #", "a,b\r\n#two\r\n\r\n1,\"x\r\ny\"\r\n2,z\r\n", "a,b\n\n\n1,\"x\r\ny\"\n2,z\n"),
-            ("--pad", "a,b\n\" \",1\n\"\n\", \n\" \"\n", "a,b\n ,1\n\"\n\", \n\" \",\n"),
-            ("--pad", "a,b\n\"\"\"A\"\" b\" c,5\" d\n", "a,b\n\"\"\"A\"\" b\" c,\"5\"\" d\"\n"),
+            ("--comment #", "a,b\r\n#two\r\n\r\n1,\"x\r\ny\"\r\n2,z\r\n", "a,b\r\n\r\n\r\n1,\"x\r\ny\"\r\n2,z\r\n"),
+            ("--pad", "a,b\n\" \",1\n\"\n\", \n\" \"\n", "a,b\n\" \",1\n\"\n\", \n\" \",\n"),
+            ("--comment #", "a,b\n#,\"x\n1,2\n#,\"", "a,b\n\n1,2\n"),
+            ("--quote ' --comment #", "a,b\n#,'x\n'it''s','\"'", "a,b\n\n\"it's\",\"\"\"\""),
             ("--quote '", "a,b\n'x' y,'x'\"y\n", "a,b\n\"x\" y,\"x\"\"y\"\n"),
             ("--quote '", "a,b\n'1,5',2\n", "a,b\n\"1,5\",2\n"),
-            ("--quote ' --names a,b,c", "1,'x,y','u;v'\n2,z,'w;'\n", "a,b,c\n1,\"x,y\",u;v\n2,z,w;\n"),
+            ("--quote ' --names a,b,c", "1,'x,y','u;v'\n2,z,'w;'\n", "a,b,c\n1,\"x,y\",\"u;v\"\n2,z,\"w;\"\n"),
             ("--quote none", "a;b\n\"x;2\n\"y;3\n", "a;b\n\"\"\"x\";2\n\"\"\"y\";3\n"),
             ("--quote none", "a,b\n\"x,2\n", "a,b\n\"\"\"x\",2\n"),
             ("--pad", "a,b,c\n1\n2,3\n4,5,6\n", "a,b,c\n1,,\n2,3,\n4,5,6\n"),
             ("--null NA,-", "a,b\nNA,-\nNAN, NA \n", "a,b\n\"\",\nNAN,\n"),
             ("--decimal , --no-header", "1,5;2,5\n3,5;4,5\n", "c1;c2\n1,5;2,5\n3,5;4,5\n"),
-            ("--null NA", "a,b\r\n\"1.10\",\"x\"\"\"\r\n , \r\n", "a,b\n\"1.10\",\"x\"\"\"\n"),
+            ("--null NA", "a,b\r\n\"1.10\",\"x\"\"\"\r\n , \r\n", "a,b\r\n\"1.10\",\"x\"\"\"\r\n , \r\n"),
             ("", "{\"a\":1}\r{\"a\":\"x y\"}\r", "{\"a\":1}\n{\"a\":\"x y\"}\n"),
             ("", "{\"a\":1}\r{\"a\":2\r{\"a\":3}", "{\"a\":1}\n{\"a\":2\n{\"a\":3}"),
             ("--skip-footer 2", "a\n1\n2\n\n3\n", "a\n1\n"),

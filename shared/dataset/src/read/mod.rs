@@ -18,6 +18,7 @@ mod path_columns;
 mod pattern;
 mod probe;
 mod rejects;
+mod requote;
 mod rewrite;
 mod roles;
 mod sheet;

@@ -1,55 +1,184 @@
 //! Rewrites CSV from a dialect that workers cannot read into standard CSV.
+//!
+//! Every byte that no option concerns is copied. The copy therefore has the same values, malformed rows and line numbers
+//! as the file, unless a header is added.
 
 use super::dialect::{Dialect, Quote};
-use quipu_calc::render::end_csv_record;
-use quipu_calc::render::record::{csv_line, write_field};
-use quipu_calc::table::cell::{CellKind, classify, trim};
-use quipu_calc::table::{RECORD_BYTES_MAX, TextLayout};
+use super::requote::StandardQuotes;
+use quipu_calc::render::record::csv_line;
+use quipu_calc::table::cell::trim;
+use quipu_calc::table::{CsvCursor, CsvRecord, Field, RECORD_BYTES_MAX, TextLayout};
 use std::collections::VecDeque;
-use std::io::{self, BufRead, Write};
+use std::io::{self, BufRead, Read, Write};
+use std::ops::Range;
+
+/// The number of bytes that are read at once.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Rewrites the records of `source`, which starts at the header, as standard CSV, applying the `dialect` options and
-/// the detected `layout`. An empty line replaces each skipped one, so that rows keep their line numbers below a header.
+/// the detected `layout`.
 pub(super) fn rewrite(
     dialect: &Dialect,
     layout: TextLayout,
     source: &mut dyn BufRead,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let delimiter = layout.delimiter;
     let quote = dialect.quote.map_or(Some(b'"'), |Quote(quote)| quote);
-    let syntax = Syntax { delimiter, quote, comment: dialect.comment, skips_blanks: layout.has_padded_quotes };
-    let mut record = Record::default();
-    let mut next = |record: &mut Record| syntax.read(source, record).inspect(|_| record.cut(layout.width));
-    if !next(&mut record)? {
-        return Ok(());
+    let editor = RecordEditor::new(dialect, &layout);
+    if quote == Some(b'"') && !layout.has_padded_quotes {
+        return editor.copy(source, CHUNK_BYTES, out);
     }
-    let names = column_names(dialect, record.ends.len())?;
-    let columns = names.as_ref().map_or(record.ends.len(), Vec::len);
-    write_empty_lines(std::mem::take(&mut record.skipped_lines), out)?;
-    out.write_all(&match &names {
-        Some(names) => csv_line(names, delimiter),
-        None => csv_line(record.cells().map(|(cell, _)| cell), delimiter),
-    })?;
-    let (mut has_row, mut held, mut line) = (names.is_some() || next(&mut record)?, VecDeque::new(), Vec::new());
-    while has_row {
-        line.clear();
-        write_row(dialect, &record, columns, delimiter, &mut line);
-        held.push_back((record.skipped_lines, std::mem::take(&mut line)));
-        if let Some((skipped, oldest)) =
-            (held.len() > usize::from(dialect.skip_footer)).then(|| held.pop_front()).flatten()
-        {
-            write_empty_lines(skipped, out)?;
-            out.write_all(&oldest)?;
-            line = oldest;
-        }
-        has_row = next(&mut record)?;
-    }
-    Ok(())
+    editor.copy(&mut StandardQuotes::new(source, quote, dialect.comment, &layout), CHUNK_BYTES, out)
 }
 
-pub(super) fn write_empty_lines(count: u64, out: &mut dyn Write) -> io::Result<()> {
-    (0..count).try_for_each(|_| out.write_all(b"\n"))
+/// Applies the options to records with standard quotes.
+struct RecordEditor<'a> {
+    dialect: &'a Dialect,
+    layout: &'a TextLayout,
+    /// For each byte, whether a cell that begins with it, after any quote, may be null.
+    null_starts: [bool; 256],
+    /// The number of columns, once the first record is read.
+    columns: Option<usize>,
+    /// The output that is not written yet.
+    text: Vec<u8>,
+    /// The offset in the input up to which `text` accounts for it.
+    copied: usize,
+    /// The offsets in `text` of the latest rows, as many as `--skip-footer` drops.
+    footer: VecDeque<usize>,
+}
+
+impl<'a> RecordEditor<'a> {
+    fn new(dialect: &'a Dialect, layout: &'a TextLayout) -> Self {
+        let null_starts = std::array::from_fn(|byte| {
+            let is_dropped = byte == usize::from(b'"') || (byte as u8).is_ascii_whitespace();
+            dialect.null.iter().any(|null| is_dropped || null.bytes().next() == Some(byte as u8))
+        });
+        Self { dialect, layout, null_starts, columns: None, text: Vec::new(), copied: 0, footer: VecDeque::new() }
+    }
+
+    fn copy(mut self, source: &mut dyn Read, chunk_bytes: usize, out: &mut dyn Write) -> io::Result<()> {
+        let mut input = Vec::new();
+        loop {
+            // A long record is scanned again after each read, so the reads grow with it.
+            let wanted = chunk_bytes.max(input.len());
+            let is_last = source.take(wanted as u64).read_to_end(&mut input)? < wanted;
+            let used = self.edit(&input, is_last)?;
+            input.drain(..used);
+            let ready = self.footer.front().copied().unwrap_or(self.text.len());
+            out.write_all(&self.text[..ready])?;
+            if is_last {
+                return Ok(());
+            }
+            self.text.drain(..ready);
+            self.footer.iter_mut().for_each(|start| *start -= ready);
+            if input.len().max(self.text.len() / self.footer.len().max(1)) as u64 > RECORD_BYTES_MAX {
+                return Err(io::Error::other(format!(
+                    "a row has no end within {RECORD_BYTES_MAX} bytes; is a quote never closed? --quote none takes quotes as text"
+                )));
+            }
+        }
+    }
+
+    /// Converts the complete lines of `input`, and returns their length.
+    fn edit(&mut self, input: &[u8], is_last: bool) -> io::Result<usize> {
+        let (mut rest, mut fields) = (input, Vec::new());
+        let mut cursor = CsvCursor::new(rest, self.layout.delimiter);
+        let fields_max = if self.layout.width.is_some() || !self.dialect.null.is_empty() { usize::MAX } else { 0 };
+        let mut read = 0;
+        self.copied = 0;
+        let end = loop {
+            let Some(record) = cursor.next_record(&mut fields, fields_max) else {
+                // The blanks and delimiters after the last line may begin a record.
+                let line_start = rest.iter().rposition(is_line_end).map_or(0, |end| end + 1);
+                break if is_last { rest.len() } else { line_start.max(read) };
+            };
+            let (start, is_comment) = (record.range.start, Some(rest[record.range.start]) == self.dialect.comment);
+            let line_end = || rest[start..].iter().position(is_line_end).map_or(rest.len(), |length| start + length);
+            read = if is_comment { line_end() } else { record.range.end };
+            if read == rest.len() && !is_last {
+                break start;
+            }
+            if !is_comment {
+                self.add(rest, &record, &fields)?;
+                continue;
+            }
+            self.replace(rest, start..read, b"");
+            if read != record.range.end {
+                // The cursor has taken a quote in the comment for the start of a cell.
+                (rest, self.copied, read) = (&rest[read..], 0, 0);
+                cursor = CsvCursor::new(rest, self.layout.delimiter);
+            }
+        };
+        self.replace(rest, end..end, b"");
+        Ok(input.len() - rest.len() + end)
+    }
+
+    /// Copies `input` up to `range`, and writes `text` in place of that range.
+    fn replace(&mut self, input: &[u8], range: Range<usize>, text: &[u8]) {
+        self.text.extend_from_slice(&input[self.copied..range.start]);
+        self.text.extend_from_slice(text);
+        self.copied = range.end;
+    }
+
+    #[inline]
+    fn is_null(&self, input: &[u8], field: Field) -> bool {
+        let may_be_null = match field.raw(input) {
+            [b'"', first, ..] | [first, ..] => self.null_starts[usize::from(*first)],
+            [] => false,
+        };
+        may_be_null && self.dialect.null.iter().any(|null| null.as_bytes() == field.text(input).trim_ascii())
+    }
+
+    /// Applies the options to a record of `input`.
+    fn add(&mut self, input: &[u8], record: &CsvRecord, mut fields: &[Field]) -> io::Result<()> {
+        let (dialect, delimiter, Range { start, end }) = (self.dialect, self.layout.delimiter, record.range.clone());
+        let (mut cells, mut kept_end) = (record.fields, end);
+        let is_blank = |field: &Field| trim(&field.text(input)).is_empty();
+        if let Some((kept, extra)) = self.layout.width.and_then(|width| fields.split_at_checked(width))
+            && let Some(last) = kept.last()
+            && extra.iter().all(is_blank)
+        {
+            (fields, cells, kept_end) = (kept, kept.len(), last.range().end);
+        }
+        let mut is_row = true;
+        if self.columns.is_none() {
+            let names = column_names(dialect, cells)?;
+            let header = names.as_ref().map(|names| csv_line(names, delimiter));
+            self.replace(input, start..start, &header.unwrap_or_default());
+            (self.columns, is_row) = (Some(names.as_ref().map_or(cells, Vec::len)), names.is_some());
+        }
+        if is_row && dialect.skip_footer > 0 {
+            self.footer.push_back(self.text.len() + start - self.copied);
+            self.footer.drain(..self.footer.len().saturating_sub(dialect.skip_footer.into()));
+        }
+        if record.unclosed {
+            return Ok(());
+        }
+        let is_null = |editor: &Self, field: &Field| is_row && editor.is_null(input, *field);
+        // A line of only blanks and delimiters would be no row, so its first cell gets quotes.
+        if let [first, others @ ..] = fields
+            && fields.iter().all(|field| is_null(self, field) || trim(field.raw(input)).is_empty())
+        {
+            let text = if is_null(self, first) { &[] } else { first.raw(input) };
+            self.replace(input, first.range(), &[b"\"", text, b"\""].concat());
+            fields = others;
+        }
+        for field in fields {
+            if is_null(self, field) {
+                self.replace(input, field.range(), b"");
+            }
+        }
+        let padding = if dialect.pad { self.columns.unwrap_or(0).saturating_sub(cells) } else { 0 };
+        if padding > 0 || kept_end < end {
+            self.replace(input, kept_end..end, b"");
+            self.text.resize(self.text.len() + padding, delimiter);
+        }
+        Ok(())
+    }
+}
+
+fn is_line_end(byte: &u8) -> bool {
+    matches!(byte, b'\n' | b'\r')
 }
 
 /// Returns the column names from `--names`, or `c1`, `c2` and so on for `--no-header`. Returns `None` if the file has a
@@ -63,148 +192,31 @@ fn column_names(dialect: &Dialect, cells: usize) -> io::Result<Option<Vec<String
     }
 }
 
-fn write_row(dialect: &Dialect, record: &Record, columns: usize, delimiter: u8, line: &mut Vec<u8>) {
-    for (index, (cell, quoted)) in record.cells().enumerate() {
-        // Quotes tell type inference that a number may be text. Text after the closing quote gets a warning, or fails
-        // its row, as it does in a file that is not rewritten.
-        let keeps_quotes = |length: &usize| match cell.get(*length) {
-            Some(next) => *next != b'"',
-            None => matches!(classify(cell), CellKind::Int | CellKind::Float),
-        };
-        if dialect.null.iter().any(|null| null.as_bytes() == cell.trim_ascii()) {
-            write_field(line, index, b"", delimiter);
-        } else if let Some((inside, after)) = quoted.filter(keeps_quotes).map(|length| cell.split_at(length)) {
-            write_field(line, index, b"", delimiter);
-            line.push(b'"');
-            for part in inside.split_inclusive(|byte| *byte == b'"') {
-                line.extend(part.iter().chain(part.last().filter(|byte| **byte == b'"')));
-            }
-            line.extend(b"\"".iter().chain(after));
-        } else {
-            write_field(line, index, cell, delimiter);
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::proptest;
+
+    fn edited(dialect: &Dialect, text: &str, chunk_bytes: usize) -> String {
+        let (layout, mut out) = (&TextLayout { delimiter: b',', ..TextLayout::default() }, Vec::new());
+        RecordEditor::new(dialect, layout).copy(&mut text.as_bytes(), chunk_bytes, &mut out).unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    proptest! {
+        #[test]
+        fn options_without_effect_copy_every_byte(text in "[a,\" \r\n]{0,60}", chunk_bytes in 1..70_usize) {
+            let dialect = Dialect { null: vec!["NA".into()], comment: Some(b'#'), ..Dialect::default() };
+            assert_eq!(edited(&dialect, &text, chunk_bytes), text);
         }
-    }
-    if dialect.pad {
-        (record.ends.len()..columns).for_each(|index| write_field(line, index, b"", delimiter));
-    }
-    end_csv_record(line, 0, delimiter);
-}
 
-#[derive(Default)]
-struct Record {
-    /// The text of all cells.
-    text: Vec<u8>,
-    /// For each cell, its end offset in `text`, and that of its quoted part if it has one.
-    ends: Vec<(u32, Option<u32>)>,
-    /// The number of empty lines and comments before the record.
-    skipped_lines: u64,
-    /// Whether the last line ended with a carriage return, to which a following line feed belongs.
-    has_return: bool,
-}
-
-impl Record {
-    /// Returns the text of each cell, and the length of its quoted part.
-    fn cells(&self) -> impl Iterator<Item = (&[u8], Option<usize>)> {
-        let starts = std::iter::once(0).chain(self.ends.iter().map(|(end, _)| *end));
-        starts.zip(&self.ends).map(|(start, (end, quoted))| {
-            (&self.text[start as usize..*end as usize], quoted.map(|end| (end - start) as usize))
-        })
-    }
-
-    /// Drops the cells beyond `width`, if they are all blank.
-    fn cut(&mut self, width: Option<usize>) {
-        if let Some(width) = width.filter(|width| self.cells().skip(*width).all(|(cell, _)| trim(cell).is_empty())) {
-            self.ends.truncate(width);
-        }
-    }
-
-    /// Ends the last cell. Returns false, and clears the record, if it has only blanks and delimiters.
-    fn finish(&mut self, quoted_end: Option<u32>) -> bool {
-        self.ends.push((self.text.len() as u32, quoted_end));
-        let has_content = !trim(&self.text).is_empty() || self.ends.iter().any(|(_, quoted)| quoted.is_some());
-        if !has_content {
-            self.text.clear();
-            self.ends.clear();
-        }
-        has_content
-    }
-}
-
-struct Syntax {
-    delimiter: u8,
-    quote: Option<u8>,
-    comment: Option<u8>,
-    /// Whether spaces at the start of a field are dropped, so that a quote after them opens the field.
-    skips_blanks: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
-    FieldStart,
-    Plain,
-    Quoted,
-    /// The state after a quote inside a quoted field. That quote closes the field unless another quote follows.
-    Closed,
-    Comment,
-}
-
-impl Syntax {
-    /// Reads the next record into `record`. Returns false at the end of the input.
-    fn read(&self, source: &mut dyn BufRead, record: &mut Record) -> io::Result<bool> {
-        record.text.clear();
-        record.ends.clear();
-        record.skipped_lines = 0;
-        let (mut state, mut quoted_end) = (State::FieldStart, None);
-        loop {
-            let bytes = source.fill_buf()?;
-            if bytes.is_empty() && state != State::Quoted {
-                return Ok(record.finish(quoted_end));
-            }
-            if bytes.is_empty() {
-                return Err(io::Error::other("a quote is opened and never closed; --quote none takes quotes as text"));
-            }
-            if (record.text.len() + record.ends.len()) as u64 > RECORD_BYTES_MAX {
-                return Err(io::Error::other(format!(
-                    "a row has no end within {RECORD_BYTES_MAX} bytes; is a quote never closed? --quote none takes quotes as text"
-                )));
-            }
-            for (at, byte) in bytes.iter().copied().enumerate() {
-                let (is_quote, follows_return) = (Some(byte) == self.quote, record.has_return);
-                record.has_return = byte == b'\r';
-                state = match state {
-                    State::Quoted if is_quote => {
-                        quoted_end = Some(record.text.len() as u32);
-                        State::Closed
-                    }
-                    State::Quoted | State::Closed if is_quote || state == State::Quoted => {
-                        record.text.push(byte);
-                        State::Quoted
-                    }
-                    _ if byte == b'\n' && follows_return => state,
-                    _ if matches!(byte, b'\n' | b'\r') => {
-                        if record.finish(quoted_end) {
-                            source.consume(at + 1);
-                            return Ok(true);
-                        }
-                        record.skipped_lines += 1;
-                        State::FieldStart
-                    }
-                    State::Comment => State::Comment,
-                    State::FieldStart if record.ends.is_empty() && Some(byte) == self.comment => State::Comment,
-                    _ if byte == self.delimiter => {
-                        record.ends.push((record.text.len() as u32, quoted_end.take()));
-                        State::FieldStart
-                    }
-                    State::FieldStart if is_quote => State::Quoted,
-                    State::FieldStart if byte == b' ' && self.skips_blanks => State::FieldStart,
-                    _ => {
-                        record.text.push(byte);
-                        State::Plain
-                    }
-                };
-            }
-            let read = bytes.len();
-            source.consume(read);
+        #[test]
+        fn copy_does_not_depend_on_the_chunks(
+            text in "[an#,,\" \r\n\n]{0,60}", chunk_bytes in 1..20_usize, skip_footer in 0..3_u8, no_header: bool,
+        ) {
+            let (null, comment) = (vec!["n".into()], Some(b'#'));
+            let dialect = Dialect { null, comment, pad: true, skip_footer, no_header, ..Dialect::default() };
+            assert_eq!(edited(&dialect, &text, chunk_bytes), edited(&dialect, &text, CHUNK_BYTES));
         }
     }
 }
