@@ -38,10 +38,11 @@ impl WrittenTypes {
         ColumnType::named(self.by_run.get(run_of(path)?)?.0.columns.get(column)?)
     }
 
-    /// Returns whether the runs that recorded a type for `column` all recorded the same.
-    pub(crate) fn agree_on(&self, column: &str) -> bool {
-        let mut types = self.by_run.values().filter_map(|(run, _)| run.columns.get(column));
-        !self.is_empty() && types.next().is_none_or(|first| types.all(|other| other == first))
+    /// Returns whether `column` is a string if its files disagree: if the runs that recorded its type all recorded the
+    /// same, or one recorded strings.
+    pub(crate) fn may_be_string(&self, column: &str) -> bool {
+        let types = BTreeSet::from_iter(self.by_run.values().filter_map(|(run, _)| run.columns.get(column)));
+        !self.is_empty() && (types.len() < 2 || types.iter().any(|ty| *ty == ColumnType::String.name()))
     }
 
     /// Like [`Self::get`], with the column's spelling.

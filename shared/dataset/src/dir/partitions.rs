@@ -19,10 +19,20 @@ enum PartitionValue {
 /// Returns the key by which `text`, a value of the column `own`, is compared with the values of `other`, or `None` if
 /// it is compared by spelling. A column is `None` if its run recorded no type.
 fn typed_key(text: &str, own: Option<WrittenColumn>, other: Option<WrittenColumn>) -> Option<String> {
-    let column = own.or(other.map(|other| WrittenColumn::new(other.ty, Spelling::default())))?;
-    let other = other.unwrap_or(column);
     // Earlier releases recorded no types for groups, in which only strings are not spelled like computed values.
-    if !column.is_comparable(other) || (own.is_none() && column.plain_text(text)? != text) {
+    let column = own.or_else(|| {
+        let other = other?;
+        let alike = if let ColumnType::Decimal(_) = other.ty { ColumnType::Decimal(None) } else { other.ty };
+        let plain = [alike, ColumnType::Int, ColumnType::Float].map(|ty| WrittenColumn::new(ty, Spelling::default()));
+        // CSV writes a whole float with `.0`, which its plain text lacks.
+        let is_spelled = |column: &WrittenColumn| {
+            let whole = if column.ty == ColumnType::Float { text.strip_suffix(".0") } else { None };
+            column.plain_text(text).is_some_and(|plain| plain == whole.unwrap_or(text))
+        };
+        plain.into_iter().find(is_spelled)
+    })?;
+    let other = other.unwrap_or(column);
+    if !column.is_comparable(other) {
         return None;
     }
     // Earlier releases recorded no spellings.

@@ -136,7 +136,8 @@ impl PartReader<'_> {
         // A text dataset may have a column's digits in one file and its words in another. They are strings, as they
         // would be in a single file.
         let is_text_dataset = !is_mixed && !named[0].1.schema.format.is_columnar();
-        let must_agree = |column: &TableColumn| is_read(column) && !(is_text_dataset && written.agree_on(&column.name));
+        let must_agree =
+            |column: &TableColumn| is_read(column) && !(is_text_dataset && written.may_be_string(&column.name));
         let options = UnionOptions { types: &types, is_read: &must_agree, replaced_nulls: &usage.replaced_nulls };
         let unite_with = |others: &[InferredPart], options| -> Result<_, DatasetError> {
             let others = others.iter().map(|(ready, own)| (ready.part.name.as_str(), &**own));

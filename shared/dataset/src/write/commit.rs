@@ -3,7 +3,6 @@
 
 use super::enums::keeps_rows;
 use super::overlap::NearbyData;
-use super::text_types::follow_string_decimals;
 use super::{DatasetWriter, RunWarnings};
 use crate::dir::layout::{PRIVATE_DIR, commit_marker, staged_path};
 use crate::dir::{COMMIT_TRIES_MAX, DatasetRun, Manifest, Selection, StoredFile, back_off, marked_runs};
@@ -129,7 +128,6 @@ impl DatasetWriter {
             self.check_partitions(&run, &new)?;
         }
         self.check_durations(&run, &new)?;
-        follow_string_decimals(&mut run, &new);
         // Leave `ENUM` columns that were written as binary out of `columns`, because binary columns have no formula
         // type.
         let is_bytes = |ty: &String| matches!(ty.as_str(), "Binary" | "LargeBinary" | "BinaryView");

@@ -197,7 +197,7 @@ impl DatasetWriter {
 
     /// Returns the names, types and spellings of a run's columns other than partitions, by their folded names.
     fn file_columns(&self, run: &DatasetRun, options: InferOptions) -> BTreeMap<String, (String, WrittenColumn)> {
-        // The strings beside this run's decimals may be decimals too; see `follow_string_decimals`.
+        // Strings beside this run's decimals may be decimals too, because earlier releases record them so.
         let type_of = |name: &str| match (run.column(name)?.ty, self.run.column(name).map(|own| own.ty)) {
             (ColumnType::String, Some(own @ ColumnType::Decimal(None))) => Some(own),
             (recorded, _) => Some(recorded),

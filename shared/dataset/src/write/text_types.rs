@@ -43,13 +43,17 @@ impl DatasetWriter {
     /// Fails if a column of the last run in `manifest` has values whose type is incompatible with every earlier run.
     pub(super) fn check_text_types(&self, manifest: &Manifest, options: InferOptions) -> Result<(), DatasetError> {
         let Some((own, earlier)) = manifest.runs.split_last() else { return Ok(()) };
-        for (name, new) in &own.columns {
+        for (name, new) in own.columns.iter().filter(|(name, _)| !self.is_partition(name)) {
             let (mut fitting, mut conflicting) = (Vec::new(), Vec::new());
             let sampled = |run| self.sampled(run, name, options);
             let lacks_order = LazyCell::new(|| sampled(own).is_none_or(|(head, index)| head.needs_date_order(index)));
             for (run, old) in earlier.iter().rev().filter_map(|run| Some((run, type_in(run, name)?))) {
-                // Readers would unite the first two pairs, but committed values would become strings or be rounded.
                 let fits = match (old, new.as_str()) {
+                    // The type of a key may depend on rows that are not in the result, so groups are read as strings then.
+                    ("string", _) | (_, "string") if self.spec.reduces() => true,
+                    // Earlier releases record such decimals as strings.
+                    ("string", "decimal") => true,
+                    // Readers would unite these pairs, but committed values would become strings or be rounded.
                     ("date" | "timestamp", "string") => *lacks_order,
                     ("decimal", "float") => false,
                     _ => have_common_type(old, new),
@@ -112,18 +116,6 @@ impl DatasetWriter {
             if !self.is_partition(&name) {
                 self.run.columns.entry(name).and_modify(|ty| *ty = ColumnType::Decimal(None).name().into());
             }
-        }
-    }
-}
-
-/// Records the decimals of `run` without a fixed number of places as strings, if the runs in `kept` have strings in
-/// that column. Earlier releases record all such decimals as strings.
-pub(super) fn follow_string_decimals(run: &mut DatasetRun, kept: &Manifest) {
-    let (decimal, string) = (ColumnType::Decimal(None).name(), ColumnType::String.name());
-    for (name, ty) in run.columns.iter_mut().filter(|(_, ty)| *ty == decimal) {
-        let mut types = kept.runs.iter().filter(|old| old.has_rows()).filter_map(|old| type_in(old, name)).peekable();
-        if types.peek().is_some() && types.all(|old| old == string) {
-            *ty = string.into();
         }
     }
 }

@@ -44,7 +44,11 @@ impl PathColumn {
                 Ok(Scalar::Decimal(number)) => number.scale(),
                 _ => 0,
             };
-            column.ty = ColumnType::Decimal(Some(values.iter().map(places).max().unwrap_or(0)));
+            let ty = ColumnType::Decimal(Some(values.iter().map(places).max().unwrap_or(0)));
+            let fixed = TableColumn { ty, ..column.clone() };
+            if values.iter().all(|text| scalar_of(&fixed, Some(text)).is_ok()) {
+                column = fixed;
+            }
         }
         Self(column)
     }
