@@ -12,6 +12,7 @@
     python3 benches/tpch keys        six jobs on the trips and the orders with many groups in random order
     python3 benches/tpch windows     nine jobs on the orders with window functions
     python3 benches/tpch lookups     six jobs on the orders with a lookup
+    python3 benches/tpch dialects    one job on CSV with NA for nulls, without a header, and compressed
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
 time includes its start; the peers run in this process. Each time is the best of several turns.
@@ -30,6 +31,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+import dialects
 import jobs
 import keys
 import lookups
@@ -47,7 +49,8 @@ TOLERANCE = 1e-9
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    suites = ["tpch", "filters", "h2o", "floats", "trips", "files", "variations", "texts", "keys", "windows", "lookups"]
+    suites = ["tpch", "filters", "h2o", "floats", "trips", "files"]
+    suites += ["variations", "texts", "keys", "windows", "lookups", "dialects"]
     parser.add_argument("suite", choices=suites)
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
@@ -106,6 +109,10 @@ def suite() -> list[jobs.Job]:
     elif args.suite == "lookups":
         orders = order_tables() / "duckdb.parquet"
         every = lookups.lookups(generated("lookups", lambda data: lookups.write_tables(data, orders)), orders, polars)
+    elif args.suite == "dialects":
+        orders = order_tables() / "duckdb.parquet"
+        data = generated("dialects", lambda data: dialects.write_tables(data, orders))
+        every = dialects.dialects(data, orders, polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():
