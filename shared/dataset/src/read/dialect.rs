@@ -20,6 +20,8 @@ use std::sync::{Arc, OnceLock};
 /// The number of bytes at the start of a file that are sampled to detect its format.
 pub(super) const HEAD_BYTES: usize = 64 * 1024;
 pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
+/// The most lines of `--skip-lines` that a copy replaces by empty ones. Workers look for the header only near the start.
+const SKIPPED_LINES_MAX: u64 = 10_000;
 /// The memory limit of the xz decoder, in KiB. It is somewhat more than decoding the highest xz preset needs.
 const XZ_MEMORY_KIB: u32 = 256 * 1024;
 
@@ -381,7 +383,12 @@ impl Dialect {
             }
         };
         let keeps_lines = match arrangement {
-            Arrangement::Csv(_) => !self.no_header && self.names.is_empty(),
+            Arrangement::Csv(_) => {
+                let is_header = |line: &[u8]| !line.trim_ascii().is_empty() && line.first() != self.comment.as_ref();
+                let is_header_near =
+                    skipped <= SKIPPED_LINES_MAX && head.split(|byte| *byte == line_end).any(is_header);
+                is_header_near && !self.no_header && self.names.is_empty()
+            }
             _ => skipped == 0 && !is_rewritten,
         };
         let (delimiter, guesses) = (arrangement.delimiter(), arrangement.guesses(&head));
@@ -394,8 +401,10 @@ impl Dialect {
                 Arrangement::Csv(layout) => {
                     io::copy(&mut text.by_ref().take(layout.start as u64), &mut io::sink())?;
                     // Empty lines replace the skipped ones, so that the rows keep their line numbers.
-                    let titles = head[..layout.start].iter().filter(|byte| **byte == b'\n').count();
-                    io::copy(&mut io::repeat(b'\n').take(skipped + titles as u64), &mut out)?;
+                    if keeps_lines {
+                        let titles = head[..layout.start].iter().filter(|byte| **byte == b'\n').count();
+                        out.write_all(&b"\n".repeat(skipped as usize + titles))?;
+                    }
                     if is_rewritten {
                         rewrite(&dialect, layout, &mut text, &mut out)?;
                     } else {
@@ -526,7 +535,7 @@ mod tests {
             ("--skip-lines 2", "made by\n\na,b\n1,2\n", "\n\na,b\n1,2\n"),
             ("--skip-lines 2", "made by\r\ra,b\r1,2\r", "\n\na,b\r1,2\r"),
             ("--skip-lines 2", "made by\r\n\r\na,b\r\n", "\n\na,b\r\n"),
-            ("--skip-lines 1 --names x", "7\n1\n", "\nx\n1\n"),
+            ("--skip-lines 1 --names x", "7\n1\n", "x\n1\n"),
             ("--comment #", "# one\na,b\n#two\n1,2\n", "\na,b\n\n1,2\n"),
             ("--comment #", "a,b\r\n#two\r\n\r\n1,\"x\r\ny\"\r\n2,z\r\n", "a,b\r\n\r\n\r\n1,\"x\r\ny\"\r\n2,z\r\n"),
             ("--pad", "a,b\n\" \",1\n\"\n\", \n\" \"\n", "a,b\n\" \",1\n\"\n\", \n\" \",\n"),

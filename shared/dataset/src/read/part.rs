@@ -336,7 +336,10 @@ impl<'a> PartReader<'a> {
         let has_names = |line: &str| line.split([',', ';', '\t', '|']).any(|cell| self.options.usage.names(cell));
         lines.next().filter(|(_, first)| !has_names(first))?;
         let (above, _) = lines.find(|(_, line)| has_names(line))?;
-        let above = above as u64 + self.options.dialect.skip_lines.unwrap_or(0);
+        // A copy may already have empty lines in place of the skipped ones.
+        let skipped = self.options.dialect.skip_lines.unwrap_or(0);
+        let is_counted = head.iter().take_while(|byte| **byte == b'\n').count() as u64 >= skipped;
+        let above = above as u64 + if is_counted { 0 } else { skipped };
         Some(format!("if line {} is the header, give --skip-lines {above}", above + 1))
     }
 

@@ -1,9 +1,9 @@
 //! Rewrites CSV from a dialect that workers cannot read into standard CSV.
 //!
 //! Every byte that no option concerns is copied. The copy therefore has the same values, malformed rows and line numbers
-//! as the file, unless a header is added.
+//! as the file, unless a header is added or is far from the start.
 
-use super::dialect::{Dialect, Quote};
+use super::dialect::{Dialect, HEAD_BYTES, Quote};
 use super::requote::StandardQuotes;
 use quipu_calc::render::record::csv_line;
 use quipu_calc::table::cell::trim;
@@ -64,7 +64,8 @@ impl<'a> RecordEditor<'a> {
             let is_last = source.take(wanted as u64).read_to_end(&mut input)? < wanted;
             let used = self.edit(&input, is_last)?;
             input.drain(..used);
-            let ready = self.footer.front().copied().unwrap_or(self.text.len());
+            let is_before_header = self.columns.is_none() && !is_last;
+            let ready = self.footer.front().copied().unwrap_or(if is_before_header { 0 } else { self.text.len() });
             out.write_all(&self.text[..ready])?;
             if is_last {
                 return Ok(());
@@ -118,6 +119,10 @@ impl<'a> RecordEditor<'a> {
         self.text.extend_from_slice(&input[self.copied..range.start]);
         self.text.extend_from_slice(text);
         self.copied = range.end;
+        // Workers look for the header only near the start, so many empty lines before it are dropped.
+        if self.columns.is_none() && self.text.len() > HEAD_BYTES {
+            self.text.clear();
+        }
     }
 
     #[inline]
@@ -143,8 +148,8 @@ impl<'a> RecordEditor<'a> {
         let mut is_row = true;
         if self.columns.is_none() {
             let names = column_names(dialect, cells)?;
-            let header = names.as_ref().map(|names| csv_line(names, delimiter));
-            self.replace(input, start..start, &header.unwrap_or_default());
+            self.replace(input, start..start, b"");
+            self.text.extend(names.iter().flat_map(|names| csv_line(names, delimiter)));
             (self.columns, is_row) = (Some(names.as_ref().map_or(cells, Vec::len)), names.is_some());
         }
         if is_row && dialect.skip_footer > 0 {
