@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 /// The number of bytes at the start of a file that are sampled to detect its format.
 pub(super) const HEAD_BYTES: usize = 64 * 1024;
 pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
-/// The most lines of `--skip-lines` that a copy replaces by empty ones. Workers look for the header only near the start.
+/// The maximum number of skipped lines that a copy replaces by empty ones. Its header must be in its first bytes.
 const SKIPPED_LINES_MAX: u64 = 10_000;
 /// The memory limit of the xz decoder, in KiB. It is somewhat more than decoding the highest xz preset needs.
 const XZ_MEMORY_KIB: u32 = 256 * 1024;

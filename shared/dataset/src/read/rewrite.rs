@@ -119,7 +119,7 @@ impl<'a> RecordEditor<'a> {
         self.text.extend_from_slice(&input[self.copied..range.start]);
         self.text.extend_from_slice(text);
         self.copied = range.end;
-        // Workers look for the header only near the start, so many empty lines before it are dropped.
+        // The header must be in the first bytes of the copy, so a long run of empty lines before it is omitted.
         if self.columns.is_none() && self.text.len() > HEAD_BYTES {
             self.text.clear();
         }
