@@ -137,12 +137,17 @@ pub struct TableUse {
     pub may_overlap: bool,
     /// The comparisons of names with literals in the job's formulas.
     pub comparisons: Vec<LiteralComparison>,
-    /// Whether a formula has the string `"NULL"`, in any letter case. It may then test for a partition of that name.
+    /// Whether a formula or a constant has the string `"NULL"`, in any letter case. It may then test for a partition of that name.
     pub names_null_text: bool,
     /// If the output has the table's columns without selecting them, the names that it drops or replaces.
     pub copies_all_but: Option<Vec<String>>,
     /// Whether the job does not compile with the table's [first schema](crate::OpenDataset::has_other_schema).
     pub wants_other_schema: bool,
+}
+
+/// Returns whether `formula` has the literal `"NULL"`, in any letter case.
+fn quotes_null(formula: &str) -> bool {
+    formula.split(['"', '\'']).skip(1).any(|text| text.eq_ignore_ascii_case("null"))
 }
 
 impl TableUse {
@@ -175,8 +180,8 @@ impl TableUse {
         let calculated = roles.iter().filter(|(_, own)| own.contains(&ColumnRole::Calculated));
         let calculated = Some(calculated.map(|(name, _)| name.clone()).collect());
         let comparisons = spec.formulas().flat_map(|formula| LiteralComparison::find(formula, &bindings)).collect();
-        let is_null_text = |text: &str| text.eq_ignore_ascii_case("null");
-        let names_null_text = spec.formulas().any(|formula| formula.split(['"', '\'']).skip(1).any(is_null_text));
+        let is_null_text = |value: &Scalar| matches!(value, Scalar::String(text) if text.eq_ignore_ascii_case("null"));
+        let names_null_text = spec.formulas().any(quotes_null) || bindings.iter().any(|(_, value)| is_null_text(value));
         let copies_all = spec.format != RowFormat::Plain && spec.select.is_empty() && !spec.reduces();
         let copies_all_but = copies_all.then(|| spec.drop.iter().chain(spec.set.keys()).cloned().collect());
         Self {
@@ -205,7 +210,14 @@ impl TableUse {
         let words = formulas.iter().flat_map(|text| table::words(text)).chain(keys.iter().copied());
         let roles = RoleFinder::find_in_formulas(&formulas, &keys, limits);
         let comparisons = formulas.iter().flat_map(|formula| LiteralComparison::find(formula, &[])).collect();
-        Self { words: words.map(str::to_owned).collect(), comparisons, roles, types_all: true, ..Self::default() }
+        Self {
+            words: words.map(str::to_owned).collect(),
+            names_null_text: formulas.iter().copied().any(quotes_null),
+            comparisons,
+            roles,
+            types_all: true,
+            ..Self::default()
+        }
     }
 
     pub(super) fn has(&self, role: ColumnRole, column: &TableColumn) -> bool {
