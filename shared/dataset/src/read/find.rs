@@ -238,7 +238,7 @@ fn version_of_named(name: &str, manifests: &mut CommittedFiles) -> Result<Option
             Ok(manifests.root_of(&path).map(|root| DatasetVersion::from_name(root, &path)))
         }
         Err(error) if error.is_storage_failure() => Err(error),
-        _ => Ok(None),
+        _ => Ok((run_of(name).is_some() && !is_url(name)).then(|| DatasetVersion::from_unlisted(name))),
     }
 }
 

@@ -9,12 +9,14 @@ use super::pattern::FilePattern;
 use crate::dir::layout::absolute;
 use crate::dir::{CommittedFiles, Manifest};
 use quipu_node::files::SharedDirs;
-use quipu_node::objects::{ObjectUrl, is_url};
-use quipu_spec::dataset::{DatasetPattern, DatasetRead};
+use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
+use quipu_spec::dataset::{DatasetPattern, DatasetRead, run_of};
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Instant;
 
 /// The maximum length of a pattern that a commit compiles, which is that of a path. Specs are untrusted.
@@ -36,6 +38,9 @@ enum Observation {
     Search(DatasetPattern),
     /// The relative path of a committed file that the job names, instead of finding it in a directory.
     Named(String),
+    /// A named file of a run that no manifest around it lists, such as one in the target of a linked partition. `root`
+    /// is its path.
+    Unlisted,
 }
 
 /// Identifies a directory, however its path or URL is spelled.
@@ -78,6 +83,31 @@ impl DatasetVersion {
     /// Records that a job names the file at the absolute `path`, which the manifest in `root` lists.
     pub(super) fn from_name(root: &str, path: &str) -> Self {
         Self { root: root.to_owned(), seen: Observation::Named(path[root.len()..].to_owned()) }
+    }
+
+    /// Records that a job names the local file of a run at `path`, outside any dataset that lists it.
+    pub(super) fn from_unlisted(path: &str) -> Self {
+        Self { root: path.to_owned(), seen: Observation::Unlisted }
+    }
+
+    /// Returns the current version of the dataset at `root`, if it has one of the unlisted files of `versions` under
+    /// another path.
+    pub(crate) fn from_aliases(versions: &[Self], root: &str, stores: &Arc<ObjectStores>) -> Option<Self> {
+        let identity = |path: &str| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+        let unlisted = versions.iter().filter(|version| matches!(version.seen, Observation::Unlisted));
+        let (runs, files): (HashSet<_>, HashSet<_>) =
+            unlisted.filter_map(|version| Some((run_of(&version.root)?, identity(&version.root)?))).unzip();
+        if files.is_empty() || is_url(root) {
+            return None;
+        }
+        let (root, mut manifests) = (absolute(root), CommittedFiles::new(stores));
+        // The run reads the manifest next, and reports an error.
+        manifests.paths_in(&root).ok()??.iter().find(|path| {
+            run_of(path).is_some_and(|run| runs.contains(run))
+                && identity(&format!("{root}{path}")).is_some_and(|file| files.contains(&file))
+        })?;
+        manifests.note_skipped(&root);
+        Self::from_manifests(&manifests).next()
     }
 
     /// Returns the `output_read` of a job that overwrites the dataset at `root`, and names files of it that were chosen
@@ -129,7 +159,7 @@ impl DatasetVersion {
             for (_, below) in enclosing.iter().filter(|(above, _)| *above == id) {
                 match &version.seen {
                     Observation::Manifest { last_run, read_at } if below.is_empty() => runs.push((read_at, last_run)),
-                    Observation::Manifest { .. } | Observation::Named(_) => {}
+                    Observation::Manifest { .. } | Observation::Named(_) | Observation::Unlisted => {}
                     Observation::Search(DatasetPattern { glob, prefix }) => {
                         patterns.insert(DatasetPattern { glob: glob.clone(), prefix: format!("{prefix}{below}") });
                     }

@@ -205,6 +205,9 @@ impl OutputTarget {
     /// dataset that it overwrites, its commit fails when another run has committed since the read.
     pub fn note_read(&mut self, versions: &[DatasetVersion]) {
         self.read.extend_from_slice(versions);
+        if self.mode.replaces_rows() {
+            self.read.extend(DatasetVersion::from_aliases(versions, &self.location, &self.stores));
+        }
     }
 
     /// Records the files of the job's input, and its columns without values, whose types are only guesses.

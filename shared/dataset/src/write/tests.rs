@@ -33,6 +33,43 @@ fn rows_are_visible_after_commit() {
     assert!(directory.path().join("k=b").is_dir());
 }
 
+/// Rewrites a dataset from the path that `alias` gives its file, with an append between the read and the commit.
+fn rewrite_from(alias: fn(&Path, &Path)) -> Result<(), DatasetError> {
+    let site = tempfile::tempdir().unwrap();
+    let (dataset, outside) = (site.path().join("d"), site.path().join("outside"));
+    let options = WriteOptions { partition_by: vec!["k".into()], ..WriteOptions::default() };
+    let append = || stage(&dataset, WriteOptions { append: true, ..options.clone() }, "k,x\na,1\n").unwrap().commit();
+    append().unwrap();
+    alias(&dataset.join("k=a"), &outside);
+    let file = fs::read_dir(&outside).unwrap().next().unwrap().unwrap().path();
+    let table = open(&[file], &ReadOptions::default(), &Cancel::default()).unwrap();
+    let overwrite = WriteOptions { overwrite: true, ..options.clone() };
+    let mut target = OutputTarget::new(&format!("{}/", dataset.display()), overwrite, &LimitsConfig::default())?;
+    target.note_read(table.versions());
+    append().unwrap();
+    let spec = JobSpec { format: RowFormat::Csv, ..JobSpec::new(JobKind::Eval { formulas: Vec::new() }) };
+    target.begin_run(spec, None)?.stage(&mut &b"k,x\na,2\n"[..])?.commit()
+}
+
+#[test]
+fn rewrite_from_the_target_of_a_linked_partition_conflicts() {
+    let outcome = rewrite_from(|partition, outside| {
+        fs::rename(partition, outside).unwrap();
+        std::os::unix::fs::symlink(outside, partition).unwrap();
+    });
+    assert!(outcome.unwrap_err().to_string().starts_with("conflict"));
+}
+
+#[test]
+fn overwrite_from_a_copied_file_has_no_conflict() {
+    let outcome = rewrite_from(|partition, outside| {
+        let file = fs::read_dir(partition).unwrap().next().unwrap().unwrap();
+        fs::create_dir(outside).unwrap();
+        fs::copy(file.path(), outside.join(file.file_name())).unwrap();
+    });
+    assert!(outcome.is_ok(), "{outcome:?}");
+}
+
 #[test]
 fn dropped_run_leaves_no_file() {
     let directory = tempfile::tempdir().unwrap();
