@@ -2,7 +2,7 @@
 
 use super::cell::{CellKind, MomentKind, classify, is_null_word, parse_float, parse_int, trim};
 use super::spelling::{WrittenMoment, with_plain_digits};
-use super::{BOM, COLUMNS_MAX, CsvCursor, is_identifier};
+use super::{BOM, COLUMNS_MAX, CsvCursor};
 use quipu_spec::job::NumberFormat;
 use std::borrow::Cow;
 use std::ops::Range;
@@ -14,8 +14,8 @@ pub(crate) const DELIMITERS: [u8; 4] = *b",;\t|";
 const SNIFFED_RECORDS: usize = 20;
 
 /// Detects the delimiter of a CSV table from its first bytes. The candidates are comma, semicolon, tab and `|`. The
-/// first choice is a candidate that splits all records into the same number of fields. Otherwise, if only one candidate
-/// splits the first record, that candidate is chosen. The default is the comma, unless commas occur within numbers.
+/// first choice is a candidate that splits all records into the same number of fields. Otherwise, it is one that
+/// splits the first record. The default is the comma, unless commas occur within numbers.
 /// `decimal` is the decimal separator, if known.
 pub fn delimiter_of(head: &[u8], complete: bool, decimal: Option<u8>) -> u8 {
     sniff_delimiter(head, complete, decimal).0
@@ -39,25 +39,58 @@ fn sniff_delimiter(head: &[u8], complete: bool, decimal: Option<u8>) -> (u8, Opt
     };
     let found: Vec<(u8, bool)> =
         DELIMITERS.iter().filter(|sign| Some(**sign) != decimal).filter_map(|sign| cuts(*sign)).collect();
-    let even: Vec<u8> = found.iter().filter(|(_, is_even)| *is_even).map(|(sign, _)| *sign).collect();
-    let mut ranked: Vec<(Misfits, u8)> = even.iter().map(|sign| (Misfits::count(head, *sign, &even), *sign)).collect();
+    let all = Vec::from_iter(found.iter().map(|(sign, _)| *sign));
+    let even = Vec::from_iter(found.iter().filter(|(_, is_even)| *is_even).map(|(sign, _)| *sign));
+    let fitting = if even.is_empty() { &all } else { &even };
+    let mut ranked = Vec::from_iter(fitting.iter().map(|sign| (Misfits::count(head, *sign, fitting), *sign)));
     ranked.sort_by_key(|(misfits, _)| *misfits);
-    match (&ranked[..], &found[..]) {
-        ([(best, delimiter), (second, alternative), ..], _) => {
+    match &ranked[..] {
+        [(best, delimiter), (second, alternative), ..] => {
             let is_clean = best.unsplit == 0 && second.unsplit > 0 && b";\t".contains(delimiter);
             (*delimiter, (best.stray_quotes == second.stray_quotes && !is_clean).then_some(*alternative))
         }
-        ([(_, delimiter)], _) | ([], [(delimiter, _)]) => (*delimiter, None),
-        ([], []) if decimal == Some(b',') && cuts(b',') == Some((b',', true)) && has_quoted_comma(head) => (b',', None),
-        ([], []) if complete && is_list_of_names(head) => (b',', None),
-        ([], []) if decimal == Some(b',') || is_one_column_of_numbers(head) => (b';', None),
-        _ => (b',', None),
+        [(_, delimiter)] => {
+            // Ragged rows may have equally many decimal commas.
+            let is_clean = |sign: &u8| Misfits::count(head, *sign, &all) == Misfits::default();
+            (*delimiter, all.iter().copied().find(|other| !is_clean(delimiter) && is_clean(other)))
+        }
+        [] if decimal == Some(b',') => match cuts(b',') {
+            Some((_, true)) if has_quoted_comma(head) => (b',', None),
+            Some(_) => between_decimal_commas(head),
+            None => (b';', None),
+        },
+        [] => (if is_one_column_of_numbers(head) { b';' } else { b',' }, None),
     }
 }
 
-/// Returns whether `text` is one line of several names between commas, none of which can be a decimal comma.
-fn is_list_of_names(text: &[u8]) -> bool {
-    str::from_utf8(text).is_ok_and(|text| text.contains(',') && text.trim_end().split(',').all(is_identifier))
+/// Like [`sniff_delimiter`], if only the comma splits the first line, and it is also the decimal separator. A semicolon
+/// then stands for a single column.
+fn between_decimal_commas(head: &[u8]) -> (u8, Option<u8>) {
+    let separates = |line: &[u8]| {
+        let is_digit = |at: Option<usize>| at.and_then(|at| line.get(at)).is_some_and(u8::is_ascii_digit);
+        let is_decimal = |at: usize| is_digit(at.checked_sub(1)) && is_digit(Some(at + 1));
+        !is_number(trim(line)) && memchr::memchr_iter(b',', line).any(|at| !is_decimal(at))
+    };
+    let lines = head.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty()).take(SNIFFED_RECORDS);
+    match Vec::from_iter(lines.map(separates)).split_first() {
+        Some((true, rows)) if rows.is_empty() || rows.contains(&true) => (b',', None),
+        Some((first, rows)) => (b';', (*first || rows.contains(&true)).then_some(b',')),
+        None => (b';', None),
+    }
+}
+
+/// Returns the delimiter of a table that is known to have `width` columns, if only one candidate splits one of
+/// the first records into that number of fields, and [`delimiter_of`] does not detect it.
+pub fn delimiter_for_width(head: &[u8], complete: bool, decimal: Option<u8>, width: usize) -> Option<u8> {
+    if width < 2 || separator_line(head).is_some() {
+        return None;
+    }
+    let widths = |sign: u8| lines(head, complete, sign).take(SNIFFED_RECORDS).map(|line| line.cells.len());
+    if widths(delimiter_of(head, complete, decimal)).any(|own| own == width) {
+        return None;
+    }
+    let mut fitting = DELIMITERS.into_iter().filter(|sign| widths(*sign).any(|own| own == width));
+    if let (Some(only), None) = (fitting.next(), fitting.next()) { Some(only) } else { None }
 }
 
 /// Returns whether a comma is adjacent to a quote. That happens when the comma is both the delimiter and the decimal

@@ -41,7 +41,7 @@ pub use infer::{
     ColumnRole, ColumnRoles, InferOptions, InferRules, Inferred, SpellingSearch, infer, infer_bytes, infer_with,
     read_sample,
 };
-pub use layout::{HeaderDoubt, TextLayout, delimiter_of};
+pub use layout::{HeaderDoubt, TextLayout, delimiter_for_width, delimiter_of};
 pub use projection::TableProjection;
 pub use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 pub use quipu_table_base::names::{displaced, is_positional, variable_of, variables as variables_of, words};

@@ -2,7 +2,7 @@
 //! RFC 4180 quoting, and one JSON object per line.
 
 use super::frames::ZstdFrames;
-use super::guesses::LayoutGuesses;
+use super::guesses::{LayoutGuesses, split_null_warning};
 use super::json::{JsonRows, is_json_array};
 use super::options::TableUse;
 use super::rewrite::rewrite;
@@ -11,7 +11,7 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 use lzma_rust2::XzReader;
-use quipu_calc::table::TextLayout;
+use quipu_calc::table::{TextLayout, delimiter_for_width};
 use quipu_spec::job::{DateOrder, NumberFormat, TableFormat};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::str::Utf8Error;
@@ -309,6 +309,7 @@ impl Dialect {
         let is_tsv = facts.extension == "tsv" && !text.starts_with(b"sep=") && !is_misnamed;
         let delimiter = facts.delimiter.or(is_tsv.then_some(b'\t'));
         let decimal = self.numbers().map(|format| format.decimal).filter(|sign| *sign == b',');
+        let delimiter = delimiter.or_else(|| delimiter_for_width(&text, is_whole, decimal, self.names.len()));
         let has_usual_header = !self.no_header && self.names.is_empty() && self.quote.is_none();
         let finds_titles = has_usual_header && self.skip_lines.is_none() && self.comment.is_none();
         let mut layout = TextLayout::detect(&text, is_whole, delimiter, decimal, finds_titles.then_some(&is_named));
@@ -345,7 +346,8 @@ impl Dialect {
                 return Err(io::Error::other("it is UTF-32, which is not supported; save it as UTF-8"));
             }
             (Some(TextEncoding::Named(encoding)), _) => {
-                (Box::new(unpacked), Some(encoding).filter(|own| *own != UTF_8))
+                // A byte order mark overrides the option. The decoder does that only for UTF-16.
+                (Box::new(unpacked), Some(encoding).filter(|own| *own != UTF_8 && !head.starts_with(BOM)))
             }
             (Some(TextEncoding::Auto), None) => {
                 (Box::new(Guessing::new(Box::new(unpacked), Arc::clone(&guessed))), None)
@@ -391,7 +393,8 @@ impl Dialect {
             }
             _ => skipped == 0 && !is_rewritten,
         };
-        let (delimiter, guesses) = (arrangement.delimiter(), arrangement.guesses(&head));
+        let (delimiter, mut guesses) = (arrangement.delimiter(), arrangement.guesses(&head));
+        guesses.warnings.extend(delimiter.and_then(|delimiter| split_null_warning(&self.null, &head, delimiter)));
         let (made, dialect) = (MadeCopy { delimiter, notes, guesses, guessed, keeps_lines }, self.clone());
         let write = move |out: &mut dyn Write| {
             let mut out = BufWriter::with_capacity(HEAD_BYTES, out);

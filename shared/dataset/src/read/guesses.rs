@@ -1,6 +1,6 @@
-//! Warnings about the detected header and delimiter of a CSV file.
+//! Warnings about the detected header and delimiter of a CSV file, and about options that may be misread.
 
-use quipu_calc::table::{HeaderDoubt, TextLayout, is_identifier};
+use quipu_calc::table::{CsvCursor, HeaderDoubt, TextLayout, is_identifier};
 
 /// The maximum number of characters of a line that a warning shows.
 const SHOWN_CHARS_MAX: usize = 40;
@@ -73,6 +73,26 @@ impl LayoutGuesses {
         let title = (layout.header_doubt == Some(HeaderDoubt::BelowTitle)).then(|| shown(above));
         Self { lines_above, title, warnings: header.into_iter().chain(delimiter).collect() }
     }
+}
+
+/// Returns a warning if two consecutive `nulls` are the halves of a number with a decimal comma in the CSV text `head`.
+pub(super) fn split_null_warning(nulls: &[String], head: &[u8], delimiter: u8) -> Option<String> {
+    let is_cell = |text: String| {
+        let (mut cursor, mut fields) = (CsvCursor::new(head, delimiter), Vec::new());
+        while cursor.next_record(&mut fields, usize::MAX).is_some() {
+            if fields.iter().any(|field| field.text(head).trim_ascii() == text.as_bytes()) {
+                return true;
+            }
+        }
+        false
+    };
+    let [whole, fraction] = nulls.array_windows().find(|[whole, fraction]| {
+        whole.parse::<i64>().is_ok() && fraction.parse::<u64>().is_ok() && is_cell(format!("{whole},{fraction}"))
+    })?;
+    Some(format!(
+        "--null makes {whole} and {fraction} null, but not the cell {whole},{fraction}; for that, give \
+         --null={whole}.{fraction} --decimal ,"
+    ))
 }
 
 /// Returns a single warning about the title lines that were skipped in a table's files. `files` pairs each file's name

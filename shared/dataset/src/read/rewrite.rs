@@ -35,6 +35,8 @@ pub(super) fn rewrite(
 struct RecordEditor<'a> {
     dialect: &'a Dialect,
     layout: &'a TextLayout,
+    /// The cells that are null.
+    nulls: Vec<String>,
     /// For each byte, whether a cell that begins with it, after any quote, may be null.
     null_starts: [bool; 256],
     /// The number of columns, once the first record is read.
@@ -49,11 +51,25 @@ struct RecordEditor<'a> {
 
 impl<'a> RecordEditor<'a> {
     fn new(dialect: &'a Dialect, layout: &'a TextLayout) -> Self {
+        // `--null` splits its values at commas, so a number with a decimal comma can be given with a point.
+        let numbers = dialect.null.iter().filter(|null| null.parse::<f64>().is_ok());
+        let has_commas = dialect.numbers().is_some_and(|format| format.decimal == b',');
+        let localised = numbers.filter(|null| has_commas && null.contains('.')).map(|null| null.replace('.', ","));
+        let nulls = Vec::from_iter(dialect.null.iter().cloned().chain(localised));
         let null_starts = std::array::from_fn(|byte| {
             let is_dropped = byte == usize::from(b'"') || (byte as u8).is_ascii_whitespace();
-            dialect.null.iter().any(|null| is_dropped || null.bytes().next() == Some(byte as u8))
+            nulls.iter().any(|null| is_dropped || null.bytes().next() == Some(byte as u8))
         });
-        Self { dialect, layout, null_starts, columns: None, text: Vec::new(), copied: 0, footer: VecDeque::new() }
+        Self {
+            dialect,
+            layout,
+            nulls,
+            null_starts,
+            columns: None,
+            text: Vec::new(),
+            copied: 0,
+            footer: VecDeque::new(),
+        }
     }
 
     fn copy(mut self, source: &mut dyn Read, chunk_bytes: usize, out: &mut dyn Write) -> io::Result<()> {
@@ -131,7 +147,7 @@ impl<'a> RecordEditor<'a> {
             [b'"', first, ..] | [first, ..] => self.null_starts[usize::from(*first)],
             [] => false,
         };
-        may_be_null && self.dialect.null.iter().any(|null| null.as_bytes() == field.text(input).trim_ascii())
+        may_be_null && self.nulls.iter().any(|null| null.as_bytes() == field.text(input).trim_ascii())
     }
 
     /// Applies the options to a record of `input`.
@@ -152,7 +168,10 @@ impl<'a> RecordEditor<'a> {
             self.text.extend(names.iter().flat_map(|names| csv_line(names, delimiter)));
             (self.columns, is_row) = (Some(names.as_ref().map_or(cells, Vec::len)), names.is_some());
         }
-        if is_row && dialect.skip_footer > 0 {
+        if (record.unclosed || record.is_joined) && input[start..end].trim_ascii_end().iter().any(is_line_end) {
+            // A stray quote has joined rows to the footer. The reader must see this record, and report it.
+            self.footer.clear();
+        } else if is_row && dialect.skip_footer > 0 {
             self.footer.push_back(self.text.len() + start - self.copied);
             self.footer.drain(..self.footer.len().saturating_sub(dialect.skip_footer.into()));
         }

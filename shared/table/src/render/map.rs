@@ -1,6 +1,6 @@
 //! Renders the rows of a text table, with computed columns, as text.
 //!
-//! If the output has the input's format, the input's fields stay as they are, byte for byte.
+//! If the output has the input's format, the input's fields stay as they are, byte for byte, except for `--trim`.
 
 use super::layout::{computed, object_keys, own_names};
 use super::replaced::{ReplacedCells, replaced_in, with_replaced_values};
@@ -27,6 +27,9 @@ pub struct MapRenderer {
     format: RowFormat,
     /// The decimal separator of computed numbers in CSV.
     decimal: u8,
+    /// Whether CSV output removes the blanks around copied cells. A table with a padded header keeps them, because
+    /// readers detect that layout.
+    trims: bool,
     /// For JSON output, the text that precedes each value, such as `{"a":` and `,"result":`.
     keys: Vec<Vec<u8>>,
     /// The key of each computed column, without a leading brace or comma: `"result":`.
@@ -75,13 +78,18 @@ impl MapRenderer {
         let (schema, layout) = (schema.clone(), layout.clone());
         let nested = NestedNames::among(schema.columns.iter().map(|column| column.name.as_str()));
         let decimal = if schema.format == TableFormat::Csv { spelling::decimal_separator(&schema) } else { b'.' };
-        Self { schema, layout, format, decimal, keys, name_keys, by_key, nested, fields: Vec::new() }
+        let is_padded = schema.columns.len() > 1 && schema.columns[1..].iter().all(|own| own.name.starts_with(' '));
+        let trims = (schema.format, format) == (TableFormat::Csv, RowFormat::Csv)
+            && !is_padded
+            && schema.columns.iter().any(|column| column.spelling.trim);
+        Self { schema, layout, format, decimal, trims, keys, name_keys, by_key, nested, fields: Vec::new() }
     }
 
     /// Returns the header line if the output is CSV, and otherwise `None`.
     pub fn header(&self) -> Option<Vec<u8>> {
         let names = self.layout.headers(|input| self.schema.columns.get(input).map_or("", |column| &column.name));
-        (self.format == RowFormat::Csv).then(|| csv_header(names.into_iter(), self.delimiter()))
+        let names = names.into_iter().map(|name| if self.trims { name.trim() } else { name });
+        (self.format == RowFormat::Csv).then(|| csv_header(names, self.delimiter()))
     }
 
     /// Returns the separator of CSV output, which is the input's if that is CSV too.
@@ -123,7 +131,7 @@ impl MapRenderer {
         let begin = records.get(rows.start).map_or(0, |first| first.start);
         let span = bytes.get(begin..records.last().map_or(0, |last| last.end)).unwrap_or_default();
         // The records are consecutive in `span`, so a single CSV cursor can split all of them into fields.
-        let is_chosen = !self.layout.keeps_inputs();
+        let is_chosen = !self.layout.keeps_inputs() || self.trims;
         let needs_fields = self.schema.format == TableFormat::Csv
             && (self.format == RowFormat::Ndjson || is_chosen || !replaced.is_empty());
         let mut cursor = needs_fields.then(|| CsvCursor::new(span, self.schema.delimiter));
@@ -204,6 +212,11 @@ impl MapRenderer {
                             out.extend_from_slice(trim(&text));
                         }
                         (RowFormat::Plain, _) => out.extend_from_slice(&text),
+                        _ if self.trims && self.schema.columns[input].spelling.trim && trim(&text) != &*text => {
+                            if !trim(&text).is_empty() {
+                                write_csv_text(out, trim(&text), delimiter);
+                            }
+                        }
                         (_, Some(field)) if fault.is_none() => out.extend_from_slice(field.raw(span)),
                         _ if text.is_empty() => {}
                         _ => write_csv_text(out, &text, delimiter),
