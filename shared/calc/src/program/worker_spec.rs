@@ -3,6 +3,7 @@
 use super::metadata::fit_metadata_to_rows;
 use crate::names;
 use quipu_formula::{become_type, declare};
+use quipu_spec::dataset::Dataset;
 use quipu_spec::job::{JobKind, JobSpec, QueueOptions, Scalar, TableInput};
 use std::sync::Arc;
 
@@ -22,12 +23,16 @@ pub(super) fn without_typed_nulls(spec: &Arc<JobSpec>) -> Arc<JobSpec> {
 pub(super) fn lean(spec: &JobSpec) -> JobSpec {
     let mut kind = match &spec.kind {
         JobKind::Eval { .. } => JobKind::Eval { formulas: Vec::new() },
+        // Omit the list of the dataset's files, because each shard is sent with the files that it reads.
+        JobKind::Map { formula, condition, name, schema, input: TableInput::Dataset(dataset) } => JobKind::Map {
+            formula: formula.clone(),
+            condition: condition.clone(),
+            name: name.clone(),
+            schema: schema.clone(),
+            input: TableInput::Dataset(Dataset { parts: Vec::new(), upload: dataset.upload.clone() }),
+        },
         kind => kind.clone(),
     };
-    if let JobKind::Map { input: TableInput::Dataset(dataset), .. } = &mut kind {
-        // Omit the list of the dataset's files, because each shard is sent with the files that it reads.
-        dataset.parts = Vec::new();
-    }
     if let JobKind::Map { schema, .. } = &mut kind {
         fit_metadata_to_rows(schema, spec);
     }
