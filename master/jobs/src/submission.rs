@@ -15,7 +15,7 @@ use quipu_calc::table::dataset::in_parallel;
 use quipu_calc::totals::bound_total;
 use quipu_master_store::command::{Command, NewJob};
 use quipu_master_store::index::Opener;
-use quipu_master_store::keys::{KeyOwner, scoped_key};
+use quipu_master_store::keys::{KeyOwner, clear_assigned, scoped_key};
 use quipu_master_store::memory::HeldKind;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{JobFacts, RecheckRecord};
@@ -299,14 +299,7 @@ fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32
         return Ok(*blake3::hash(json).as_bytes());
     }
     let mut written = JobSpec { exact_quantiles: false, listings: Default::default(), ..spec.clone() };
-    if let JobKind::Map { input, .. } = &mut written.kind {
-        input.shared_files_mut().into_iter().for_each(|(_, version)| *version = None);
-    }
-    if spec.worker_commits()
-        && let Some(sink) = written.sink.as_mut()
-    {
-        sink.run.clear();
-    }
+    clear_assigned(&mut written);
     written.symbols.definitions.truncate(defined);
     let json = serde_json::to_vec(&written)
         .map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the job's spec: {cause}")))?;

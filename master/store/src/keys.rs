@@ -69,13 +69,28 @@ pub fn is_from_another_version<T: SpecJson>(
     stored_bytes <= 2 * json.len() as u64 && read().filter(|stored| *stored != json).and_then(as_now) == Some(json)
 }
 
+/// Clears the fields that a master assigns at each submission: the versions of shared files, and the id of a run that
+/// workers commit.
+pub fn clear_assigned(spec: &mut JobSpec) {
+    if let JobKind::Map { input, .. } = &mut spec.kind {
+        input.shared_files_mut().into_iter().for_each(|(_, version)| *version = None);
+    }
+    if spec.worker_commits()
+        && let Some(sink) = &mut spec.sink
+    {
+        sink.run.clear();
+    }
+}
+
 /// Returns whether the stored job is what a client of an earlier release would submit for the same command as
-/// `request`. The spec from such a client has no sort order, row limit, declared column types, file sources or
-/// `copy_zstd`; a stored job with any of them does not match. Such a client also binds totals itself and has different
-/// warnings, so both are ignored. The other arguments are those of [`is_from_another_version`].
+/// `request`. The spec from such a client has no sort order, row limit, declared column types, file sources,
+/// `output_read` or `copy_zstd`; a stored job with any of them does not match. Such a client also binds totals itself
+/// and has different warnings, so both are ignored, as are the fields that the master fills. The other arguments are
+/// those of [`is_from_another_version`].
 pub fn is_from_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnOnce() -> Option<Bytes>) -> bool {
     let mut older = request.clone();
-    (older.client_limit, older.keyed_text) = (None, None);
+    (older.client_limit, older.keyed_text, older.output_read) = (None, None, None);
+    clear_assigned(&mut older);
     older.copy_zstd = false;
     older.sort_columns.clear();
     older.warnings.clear();
@@ -98,6 +113,7 @@ pub fn is_from_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnO
         allowed.retain(|(name, _)| is_requested(name));
     }
     stored.warnings.clear();
+    clear_assigned(&mut stored);
     stored.to_json().is_ok_and(|stored| stored == json)
 }
 
@@ -134,6 +150,17 @@ mod tests {
     #[test]
     fn job_of_an_older_client_is_recognized_without_copy_zstd() {
         assert!(repeats(&JobSpec { copy_zstd: true, ..job("x") }, &job("x")));
+    }
+
+    #[test]
+    fn direct_write_of_an_older_client_is_recognized_despite_its_run_id() {
+        let writing = |directory: &str, run: &str| {
+            let sink = serde_json::json!({ "folder": directory, "run": run });
+            let commit = serde_json::from_str(r#"{"mode": "append"}"#).unwrap();
+            JobSpec { sink: serde_json::from_value(sink).unwrap(), commit, ..job("x") }
+        };
+        assert!(repeats(&writing("/a/", "2"), &writing("/a/", "1")));
+        assert!(!repeats(&writing("/b/", "2"), &writing("/a/", "1")));
     }
 
     #[test]
