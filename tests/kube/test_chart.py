@@ -74,6 +74,8 @@ class Options(Case):
             ({"masters": {"replica": 3}}, "replica"),
             ({"masters": {"replicas": 9}}, "replicas"),
             ({"ipFamily": "6"}, "ipFamily"),
+            ({"workers": {"podLabels": {"team": "a b"}}}, "podLabels"),
+            ({"serviceAccount": {"name": "My_SA"}}, "serviceAccount"),
             ({"workers": {"podLabels": {"enabled": True}}}, "podLabels"),
             ({"masters": {"podLabels": {"app.kubernetes.io/name": "other"}}}, "must not set app.kubernetes.io/name"),
             ({"serviceAccount": {"annotations": {"role": "a"}}}, "needs serviceAccount.create"),
