@@ -36,9 +36,9 @@ use parking_lot::Mutex;
 use quipu_spec::dataset::PinnedObject;
 use std::collections::HashMap;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock, OnceLock, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 use tokio::runtime::Runtime;
 use transport::{Connector, ObjectRead};
@@ -86,8 +86,8 @@ struct Client {
     lister: Option<Arc<dyn PaginatedListStore>>,
     /// Whether the store requires all parts of a multipart upload, except the last, to have the same size.
     needs_equal_parts: bool,
-    /// Whether a test has confirmed that the bucket enforces conditional writes.
-    keeps_conditions: Arc<AtomicBool>,
+    /// When a test last confirmed that the bucket enforces conditional writes.
+    conditions_tested_at: Arc<Mutex<Option<Instant>>>,
     /// The client for uploads without a SHA-256 of the body, if this is an S3 bucket that can use them.
     unsigned: Option<Arc<aws::UnsignedUploads>>,
 }
@@ -99,7 +99,7 @@ impl Client {
             lister: Some(Arc::clone(&store) as _),
             store,
             needs_equal_parts: false,
-            keeps_conditions: Arc::default(),
+            conditions_tested_at: Arc::default(),
             unsigned: None,
         }
     }
@@ -212,7 +212,7 @@ impl ObjectStores {
                     store: Arc::new(store),
                     lister: None,
                     needs_equal_parts: false,
-                    keeps_conditions: Arc::default(),
+                    conditions_tested_at: Arc::default(),
                     unsigned: None,
                 }
             }

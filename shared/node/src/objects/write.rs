@@ -10,6 +10,7 @@ use std::collections::{HashSet, VecDeque};
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 const SMALL_PART_BYTES: u64 = 8 * 1024 * 1024;
 const LARGE_PART_BYTES: u64 = 80 * 1024 * 1024;
@@ -190,10 +191,10 @@ impl ObjectStores {
     }
 
     /// Tests whether the store enforces the conditions of [`Self::put_if`], by writing a temporary object at the unused
-    /// `url`. A bucket that has passed the test is not tested again.
+    /// `url`. A bucket that has passed the test is tested again after a minute, because its gateway may be replaced.
     pub fn keeps_conditions(&self, url: &str) -> Result<bool, ObjectError> {
-        let has_passed = self.client(&ObjectUrl::parse(url)?)?.keeps_conditions;
-        if has_passed.load(Ordering::Relaxed) {
+        let tested_at = self.client(&ObjectUrl::parse(url)?)?.conditions_tested_at;
+        if tested_at.lock().is_some_and(|at| at.elapsed() < Duration::from_mins(1)) {
             return Ok(true);
         }
         let kept = match self.is_accepted(url, 0, None) {
@@ -206,7 +207,7 @@ impl ObjectStores {
         let _ = self.delete(url);
         match kept {
             Err(ObjectError::NoConditions) => Ok(false),
-            kept => kept.inspect(|kept| has_passed.store(*kept, Ordering::Relaxed)),
+            kept => kept.inspect(|kept| *tested_at.lock() = kept.then(Instant::now)),
         }
     }
 
