@@ -4,7 +4,7 @@
 use crate::failure::{Exit, Failure};
 use crate::host::{CommandHost, RowLayout};
 use crate::output::capture::{Capture, CapturedOutput};
-use crate::waiting::warn_without_workers;
+use crate::waiting::warn_while_blocked;
 use crate::workbook::WorkbookCommand;
 use crate::{
     ClientOptions, Context, EndCommand, OutputOptions, QueryRun, QuerySubmit, Session, Sources, Terminal, partitions,
@@ -185,7 +185,7 @@ async fn submitted(context: &Context, submit: QuerySubmit, on_end: Option<EndCom
     if let Some(on_end) = on_end {
         let last = tokio::select! {
             last = ended(&session, job.id) => last?,
-            never = warn_without_workers(&session, job.id) => match never {},
+            never = warn_while_blocked(&session, job.id) => match never {},
         };
         on_end.run(&session, &last).await;
         runner::verdict(&session, &last)?;

@@ -7,7 +7,7 @@ use crate::output::encoder::Encoder;
 use crate::output::progress::ProgressDisplay;
 use crate::profile_hint::hint_at_release;
 use crate::submit_retry::SubmitRetry;
-use crate::waiting::warn_without_workers;
+use crate::waiting::warn_while_blocked;
 use crate::{Session, warnings};
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -240,7 +240,7 @@ async fn with_progress<T>(
     let shown = ShownProgress::start(&session.service, job, progress);
     let result = tokio::select! {
         result = work => result,
-        never = warn_without_workers(session, job) => match never {},
+        never = warn_while_blocked(session, job) => match never {},
         never = hint_at_release(session) => match never {},
     };
     shown.stop().await;

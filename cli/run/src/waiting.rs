@@ -1,7 +1,8 @@
-//! Warns the user when the job that a command waits for can't run because no worker is connected.
+//! Warns the user when the job that a command waits for can't proceed, because no worker is connected or its
+//! dataset's storage fails.
 
 use crate::Session;
-use quipu_api::service::NO_WORKER;
+use quipu_api::service::{NO_WORKER, STORAGE_FAILED};
 use quipu_net::backoff::Backoff;
 use quipu_spec::ids::JobId;
 use std::convert::Infallible;
@@ -18,18 +19,22 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 /// Maximum interval between warnings.
 const WARN_EVERY_MAX: Duration = Duration::from_secs(600);
 
-/// Polls `explain` for the job, and prints warnings while no worker is connected. The future never completes: the
-/// caller drops it when the job ends.
-pub async fn warn_without_workers(session: &Session, job: JobId) -> Infallible {
+/// Polls `explain` for the job, and prints warnings while no worker is connected, and once if its storage fails. The
+/// future never completes: the caller drops it when the job ends.
+pub async fn warn_while_blocked(session: &Session, job: JobId) -> Infallible {
     if !session.remote {
         // An embedded cluster always has a worker, so there is nothing to check.
         std::future::pending::<()>().await;
     }
-    let mut checks = CheckSchedule::default();
+    let (mut checks, mut has_reported_storage) = (CheckSchedule::default(), false);
     loop {
         tokio::time::sleep(checks.pause).await;
         // Ignore errors here, because the caller, which waits for the job, reports an unreachable master itself.
         let Ok(lines) = session.service.explain(job).await else { continue };
+        if !has_reported_storage && let Some(reason) = lines.iter().find_map(|line| line.strip_prefix(STORAGE_FAILED)) {
+            has_reported_storage = true;
+            session.ui.alert(&format!("job {job} waits for its dataset's storage: {reason}"));
+        }
         if checks.take(lines.iter().any(|line| line == NO_WORKER)) {
             session.ui.alert(&format!(
                 "job {job} waits: {NO_WORKER} to the master (quipu node list names those that it knows; quipu worker starts \

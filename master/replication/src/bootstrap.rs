@@ -102,8 +102,9 @@ fn decide(me: MemberId, expects: Option<u16>, has_own_store: bool, seen: &[SeenM
     }
     let with_store = seen.iter().filter(|master| !master.is_empty()).map(|master| master.name.as_str());
     match with_store.chain(has_own_store.then_some("this master")).collect::<Vec<_>>()[..] {
-        [first, second, ..] => BootstrapStep::Wait(format!(
-            "{first} and {second} both have a store, and only one can become the job log; `quipu store stats` shows each"
+        [ref others @ .., last] if !others.is_empty() => BootstrapStep::Wait(format!(
+            "{} and {last} each have a store, and only one can become the job log; `quipu store stats` shows them",
+            others.join(", ")
         )),
         ref holders if has_own_store || holders.is_empty() && all.first() == Some(&me) => BootstrapStep::Found,
         _ => BootstrapStep::Wait("another master is founding the job log".into()),

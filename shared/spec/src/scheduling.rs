@@ -84,6 +84,9 @@ pub struct ShardCounts {
 
 /// The line in a job's explanation when no worker can run it. Clients that follow a job look for this text.
 pub const NO_WORKER: &str = "no worker is connected";
+/// The start of the line in a job's explanation that says why workers cannot finish or remove its dataset's files.
+/// Clients that follow a job look for this text.
+pub const STORAGE_FAILED: &str = "the latest attempt on its dataset failed: ";
 
 /// Settings for cutting, placing and monitoring shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -144,7 +144,8 @@ fn check(service: &MasterService, id: Option<ScheduleId>, spec: &ScheduleSpec) -
         return Err(quipu_master_jobs::errors::repeated_sink());
     }
     if spec.job.commit.is_some_and(|commit| commit.mode == CommitMode::Create) {
-        let message = "every run of a recurring job writes to the same dataset; give --append or --overwrite";
+        let message = "every run of a recurring job writes to the same dataset; give --append, --overwrite or \
+                       --overwrite-partitions";
         return Err(ServiceError::new(Code::BadSchedule, message));
     }
     if spec.job.queue.not_before_ms.is_some() || !spec.job.queue.after.is_empty() {

@@ -23,7 +23,7 @@ pub use eval::EvalService;
 pub use functions::FunctionService;
 pub use queue::QueueService;
 pub use quipu_spec::error::{Code, CodeText, ErrorKind, FormulaPosition, ServiceError};
-pub use quipu_spec::scheduling::{BreakerState, NO_WORKER, ShardCounts};
+pub use quipu_spec::scheduling::{BreakerState, NO_WORKER, STORAGE_FAILED, ShardCounts};
 pub use schedules::ScheduleService;
 pub use status::StatusService;
 pub use tokens::TokenService;

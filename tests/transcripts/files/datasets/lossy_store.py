@@ -4,6 +4,7 @@ lossy_store.py FAULT COUNT COMMAND
 
 response      a write of the manifest is stored, and the connection is reset
 request       a write of the manifest is dropped
+invalid       a write of the manifest gets 400
 unsupported   a conditional write gets 501
 mismatch      a write with If-Match gets 412
 revoked       as response, and all later requests with the key `dummy` get 403
@@ -122,6 +123,8 @@ class Store(BaseHTTPRequestHandler):
             return self.answer(501)
         if "If-Match" in self.headers and strikes("mismatch"):
             return self.answer(412)
+        if key.endswith("manifest.json") and strikes("invalid"):
+            return self.answer(400)
         if key.endswith("manifest.json") and strikes("slow-commit"):
             shell(environment["MEANWHILE"])
         if ("If-None-Match" in self.headers and key in objects) or self.headers.get("If-Match", etag(key)) != etag(key):

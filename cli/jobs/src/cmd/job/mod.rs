@@ -12,7 +12,7 @@ use crate::cmd::queue::OnEnd;
 use crate::cmd::runner;
 use crate::cmd::select::{self, JobChoice, JobFilter, Selector, Selectors, resolve, resolve_one};
 use crate::cmd::submit_retry::SubmitRetry;
-use crate::cmd::waiting::warn_without_workers;
+use crate::cmd::waiting::warn_while_blocked;
 use crate::cmd::{Context, Session};
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
@@ -385,7 +385,7 @@ pub async fn wait_all(
     for &job in jobs {
         let ended = tokio::select! {
             ended = wait(session, job) => ended?,
-            never = warn_without_workers(session, job) => match never {},
+            never = warn_while_blocked(session, job) => match never {},
         };
         report(&ended).await?;
         match runner::verdict(session, &ended) {

@@ -17,6 +17,7 @@ use quipu_scheduler::storage::StorageEvent;
 use quipu_scheduler::{JobOutcome, Millis, SchedulerEvent};
 use quipu_spec::dataset::ShardFiles;
 use quipu_spec::ids::JobId;
+use quipu_spec::scheduling::STORAGE_FAILED;
 use quipu_spec::stage::Stage;
 use quipu_spec::storage::COMMITTED_HINT;
 use ractor::ActorProcessingErr;
@@ -255,7 +256,7 @@ impl DispatcherState {
 
     pub(super) fn explain_abort(&self, job: JobId) -> Option<Vec<String>> {
         let failure = self.aborts.get(&job).and_then(|stage| stage.last_failure.as_deref());
-        let failure = failure.or(self.outputs.last_failure(job)).map(str::to_owned);
+        let failure = failure.or(self.outputs.last_failure(job)).map(|reason| format!("{STORAGE_FAILED}{reason}"));
         // Skip the first line of the scheduler's explanation, which counts rows.
         let details = self.core.explain(Stage::Abort.id(job)).into_iter().skip(1);
         Some(
