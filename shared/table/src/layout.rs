@@ -52,7 +52,8 @@ fn sniff_delimiter(head: &[u8], complete: bool, decimal: Option<u8>) -> (u8, Opt
         [(_, delimiter)] => {
             // Ragged rows may have equally many decimal commas.
             let is_clean = |sign: &u8| Misfits::count(head, *sign, &all) == Misfits::default();
-            (*delimiter, all.iter().copied().find(|other| !is_clean(delimiter) && is_clean(other)))
+            let clean = all.iter().find(|other| b";\t".contains(other) && is_clean(other) && !is_clean(delimiter));
+            clean.map_or((*delimiter, None), |other| (*other, Some(*delimiter)))
         }
         [] if decimal == Some(b',') => match cuts(b',') {
             Some((_, true)) if has_quoted_comma(head) => (b',', None),
@@ -72,24 +73,28 @@ fn between_decimal_commas(head: &[u8]) -> (u8, Option<u8>) {
         !is_number(trim(line)) && memchr::memchr_iter(b',', line).any(|at| !is_decimal(at))
     };
     let lines = head.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty()).take(SNIFFED_RECORDS);
+    let has_list = lines.clone().next().is_some_and(|first| memchr::memmem::find(first, b", ").is_none());
     match Vec::from_iter(lines.map(separates)).split_first() {
         Some((true, rows)) if rows.is_empty() || rows.contains(&true) => (b',', None),
-        Some((first, rows)) => (b';', (*first || rows.contains(&true)).then_some(b',')),
+        Some((first, rows)) => (b';', ((*first && has_list) || rows.contains(&true)).then_some(b',')),
         None => (b';', None),
     }
 }
 
-/// Returns the delimiter of a table that is known to have `width` columns, if only one candidate splits one of
-/// the first records into that number of fields, and [`delimiter_of`] does not detect it.
+/// Returns the delimiter of a table that is said to have `width` columns, if that settles a doubt: between two
+/// candidates, or because the first record is too short to show a delimiter. A wrong `width` must not override clear
+/// evidence.
 pub fn delimiter_for_width(head: &[u8], complete: bool, decimal: Option<u8>, width: usize) -> Option<u8> {
     if width < 2 || separator_line(head).is_some() {
         return None;
     }
     let widths = |sign: u8| lines(head, complete, sign).take(SNIFFED_RECORDS).map(|line| line.cells.len());
-    if widths(delimiter_of(head, complete, decimal)).any(|own| own == width) {
-        return None;
+    let fits = |sign: &u8| Some(*sign) != decimal && widths(*sign).any(|own| own == width);
+    let (detected, alternative) = sniff_delimiter(head, complete, decimal);
+    if widths(detected).next() > Some(1) {
+        return (fits(&detected) && !fits(&alternative?)).then_some(detected);
     }
-    let mut fitting = DELIMITERS.into_iter().filter(|sign| widths(*sign).any(|own| own == width));
+    let mut fitting = DELIMITERS.into_iter().filter(fits);
     if let (Some(only), None) = (fitting.next(), fitting.next()) { Some(only) } else { None }
 }
 
