@@ -59,7 +59,9 @@ impl BestKeys {
     fn trim(&mut self, count: usize) -> RankedKey<'_> {
         let Self { mut entries, bytes } = std::mem::take(self);
         let key = |(rank, span): &(f64, Range<usize>)| (*rank, &bytes[span.clone()]);
-        entries.select_nth_unstable_by(count - 1, |a, b| key(a).partial_cmp(&key(b)).expect("no rank is NaN"));
+        entries.select_nth_unstable_by(count - 1, |a, b| {
+            a.0.partial_cmp(&b.0).expect("no rank is NaN").then_with(|| key(a).1.cmp(key(b).1))
+        });
         *self = Self { entries: Vec::with_capacity(entries.len()), bytes: Vec::with_capacity(bytes.len()) };
         entries[..count].iter().for_each(|entry| self.push(key(entry)));
         let (rank, span) = self.entries[count - 1].clone();
