@@ -13,6 +13,7 @@
     python3 benches/tpch windows     nine jobs on the orders with window functions
     python3 benches/tpch lookups     six jobs on the orders with a lookup
     python3 benches/tpch dialects    one job on CSV with NA for nulls, without a header, and compressed
+    python3 benches/tpch wide        five jobs on wide decimals, unsigned ints and INT96 timestamps
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
 time includes its start; the peers run in this process. Each time is the best of several turns.
@@ -39,6 +40,7 @@ import pyarrow.parquet as pq
 import texts
 import trips
 import variations
+import wide
 import windows
 from floor import floor_seconds
 
@@ -50,7 +52,7 @@ TOLERANCE = 1e-9
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     suites = ["tpch", "filters", "h2o", "floats", "trips", "files"]
-    suites += ["variations", "texts", "keys", "windows", "lookups", "dialects"]
+    suites += ["variations", "texts", "keys", "windows", "lookups", "dialects", "wide"]
     parser.add_argument("suite", choices=suites)
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
@@ -113,6 +115,9 @@ def suite() -> list[jobs.Job]:
         orders = order_tables() / "duckdb.parquet"
         data = generated("dialects", lambda data: dialects.write_tables(data, orders))
         every = dialects.dialects(data, orders, polars)
+    elif args.suite == "wide":
+        orders = order_tables() / "duckdb.parquet"
+        every = wide.wide(generated("wide", lambda data: wide.write_table(data, orders)), polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():

@@ -113,6 +113,29 @@ pub(super) fn finish_moments(
     }
 }
 
+/// Adds an error to `faults` for each of `values`, the bits of unsigned ints, that is too great for an int.
+pub(super) fn check_unsigned(
+    TableColumn { variable, .. }: &TableColumn,
+    first_row: u64,
+    values: &[i64],
+    nulls: Option<&[bool]>,
+    faults: &mut Faults,
+) {
+    if bounds(values).0 >= 0 {
+        return;
+    }
+    for (row, value) in values.iter().enumerate() {
+        if *value < 0 && !nulls.is_some_and(|nulls| nulls[row]) {
+            let message = format!(
+                "column {variable:?} holds {}, over the greatest int; --types {variable}=float reads it, and \
+                 {variable}=decimal keeps all digits",
+                value.cast_unsigned()
+            );
+            faults.push((row, RowError::new(first_row + row as u64, Code::CellType, message)));
+        }
+    }
+}
+
 pub(super) fn is_valid_moment(value: &Scalar) -> bool {
     match value {
         Scalar::Date(days) => DATES.contains(days),
@@ -215,17 +238,8 @@ impl Cells<'_> {
     }
 
     fn unsigned(&self, values: &mut Vec<i64>, faults: &mut Faults) {
-        for (row, value) in self.primitive::<UInt64Type>().iter().enumerate() {
-            values.push(value.cast_signed());
-            if i64::try_from(*value).is_err() && !self.is_null(row) {
-                let variable = &self.column.variable;
-                let message = format!(
-                    "column {variable:?} holds {value}, over the greatest int; --types {variable}=float reads it, \
-                     and {variable}=decimal keeps all digits"
-                );
-                faults.push((row, self.fault(row, Code::CellType, message)));
-            }
-        }
+        values.extend(self.primitive::<UInt64Type>().iter().map(|value| value.cast_signed()));
+        check_unsigned(self.column, self.first_row, values, self.nulls, faults);
     }
 
     fn floats(&self, values: &mut Vec<f64>) {

@@ -51,6 +51,8 @@ const SMALL_CHUNKS_PART: u64 = 16;
 const LEVEL_BYTES: u64 = 4;
 /// Largest Julian day for which an INT96 timestamp with a valid time of day fits in a 64-bit count of microseconds.
 const INT96_SAFE_DAYS: u32 = 104_000_000;
+pub(crate) const JULIAN_DAY_OF_1970: i64 = 2_440_588;
+pub(crate) const MICROSECONDS_PER_DAY: i64 = 86_400_000_000;
 /// Bytes of a string view.
 const VIEW_BYTES: u64 = 16;
 /// Bytes of the offset of a string in its dictionary page.
@@ -577,18 +579,16 @@ impl CheckedPages {
 /// Returns whether the decoder, which uses wrapping arithmetic, converts this INT96 timestamp to the correct number of
 /// microseconds.
 fn int96_fits(&[ref nanos @ .., a, b, c, d]: &[u8; 12]) -> bool {
-    const MICROSECONDS_PER_DAY: i128 = 86_400_000_000;
-    const JULIAN_DAY_OF_1970: i128 = 2_440_588;
     let days = i32::from_le_bytes([a, b, c, d]);
     if days.unsigned_abs() <= INT96_SAFE_DAYS {
         return true;
     }
     let nanos = i64::from_le_bytes(*nanos);
-    let julian = i128::from(days) * MICROSECONDS_PER_DAY + i128::from(nanos / 1_000);
+    let julian = i128::from(days) * i128::from(MICROSECONDS_PER_DAY) + i128::from(nanos / 1_000);
     // When Spark writes a timestamp after the year 287,000, its arithmetic overflows and it stores a negative time of
     // day. The decoder's wrapping arithmetic undoes that overflow, so these values are accepted.
     let is_wrapped = nanos < 0 && i64::try_from(julian).is_ok();
-    is_wrapped || i64::try_from(julian - JULIAN_DAY_OF_1970 * MICROSECONDS_PER_DAY).is_ok()
+    is_wrapped || i64::try_from(julian - i128::from(JULIAN_DAY_OF_1970 * MICROSECONDS_PER_DAY)).is_ok()
 }
 
 /// Attaches the memory charge to the page's buffer, because string arrays keep the buffer alive after the page is

@@ -6,7 +6,7 @@
 
 mod output;
 
-use super::cells::{Faults, finish_moments, is_valid_moment, too_long};
+use super::cells::{Faults, check_unsigned, finish_moments, is_valid_moment, too_long};
 use super::guard::guarded;
 use super::parquet_file::ParquetFile;
 use super::statistics::{covers, ends};
@@ -73,6 +73,14 @@ impl DirectColumn {
         if !groups.clone().all(|group| is_supported(file.chunk(group, leaf).encodings)) {
             return None;
         }
+        // Sixteen bytes can hold more digits than a decimal has. Only the Arrow reader passes such values on.
+        let has_invalid_ends = |group| {
+            let statistics = file.footer.statistics(group, leaf);
+            statistics.is_some_and(|own| own.min_bytes_opt().is_some() && ends(&own, &stored).is_none())
+        };
+        if matches!(storage, Storage::WideDecimal { width: 16, .. }) && groups.clone().any(has_invalid_ends) {
+            return None;
+        }
         let (file, gaps, charges) = (Arc::clone(file), Arc::clone(gaps), Arc::clone(charges));
         Some(Self {
             source: file.shared_source(),
@@ -106,15 +114,16 @@ impl DirectColumn {
         }
     }
 
-    /// Returns whether the metadata proves that no cell in `rows` is an out-of-range date or an overlong string. Only
-    /// then may the reader skip cells, because skipping an invalid cell would hide its error.
+    /// Returns whether the metadata proves that no cell in `rows` is an out-of-range date or int, or an overlong string.
+    /// Only then may the reader skip cells, because skipping an invalid cell would hide its error.
     pub(super) fn is_faultless(&mut self, rows: &Range<u64>) -> Result<bool, TableError> {
         let groups = self.file.groups_of(rows);
         match self.stored {
             _ if covers(&self.gaps, rows) => Ok(true),
-            DataType::Date32 | DataType::Timestamp(..) => Ok(groups.into_iter().all(|group| {
+            DataType::Date32 | DataType::Timestamp(..) | DataType::UInt64 => Ok(groups.into_iter().all(|group| {
                 let ends = self.file.footer.statistics(group, self.leaf).and_then(|all| ends(&all, &self.stored));
-                ends.is_some_and(|ends| ends.iter().all(is_valid_moment))
+                // Unsigned ints have ends only if both are in the range of an int.
+                ends.is_some_and(|ends| self.stored == DataType::UInt64 || ends.iter().all(is_valid_moment))
             })),
             _ if self.storage != Storage::Text => Ok(true),
             _ if groups.len() != 1 || self.gaps.iter().any(|gap| gap.contains(&rows.start)) => Ok(false),
@@ -160,6 +169,9 @@ impl DirectColumn {
             Column::Float(floats) => make_canonical(bytemuck::cast_slice_mut(floats)),
             Column::Date(ints) | Column::Timestamp(ints) => {
                 finish_moments(&self.stored, column, first_row, ints, nulls.as_deref(), faults);
+            }
+            Column::Int(ints) if self.stored == DataType::UInt64 => {
+                check_unsigned(column, first_row, ints, nulls.as_deref(), faults);
             }
             _ => {}
         }

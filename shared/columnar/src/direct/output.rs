@@ -12,7 +12,7 @@ use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow_schema::{ArrowError, DataType};
 use parquet::file::statistics::Statistics;
 use quipu_pages::{DecodedCells, Storage};
-use quipu_spec::block::{Column, TextList, Texts};
+use quipu_spec::block::{Column, Decimals, TextList, Texts};
 use quipu_spec::job::{ColumnType, TableFormat};
 use quipu_table_base::TableError;
 use std::ops::Range;
@@ -64,6 +64,7 @@ impl OutputColumn {
             Storage::Text => ColumnType::String,
             Storage::Double => ColumnType::Float,
             Storage::Boolean => ColumnType::Boolean,
+            Storage::WideDecimal { scale, .. } => ColumnType::Decimal(Some(scale)),
             _ => ColumnType::Int,
         });
         self.nulls.clear();
@@ -127,8 +128,9 @@ impl OutputColumn {
                 return arrow_select::take::take(entries, &UInt32Array::new(std::mem::take(codes).into(), nulls), None);
             }
             Column::Float(floats) => Buffer::from_vec(std::mem::take(floats)),
-            Column::Int(ints) => with_width(ints, ty),
-            _ => unreachable!("the column has one of four types"),
+            Column::Int(ints) | Column::Decimal(Decimals::Scaled { units: ints, .. }) => with_width(ints, ty),
+            Column::Decimal(Decimals::Any(values)) => values.iter().map(|value| value.units()).collect(),
+            _ => unreachable!("`read` gives the column one of these types"),
         };
         primitive_array(ty, self.nulls.len(), values, nulls)
     }

@@ -8,6 +8,7 @@ mod ipc;
 mod packing;
 mod pages;
 mod sharing;
+mod wide;
 
 use super::{
     Codec, ColumnarFile, ColumnarReader, ColumnarSchema, Decode, KeptPages, RowsRequest, Source, check_columnar,

@@ -242,7 +242,8 @@ impl ChunkReader {
     }
 
     fn streamed_page(&self) -> Option<DataPage> {
-        if self.storage.width() == 0 {
+        // Only a whole page of INT96 is checked for overflow.
+        if self.storage.width() == 0 || self.storage == Storage::Int96 {
             return None;
         }
         let file = self.pages.file()?;

@@ -1,10 +1,12 @@
 //! Converts the values in a Parquet page to the representation that a block's column uses.
 
 use super::hybrid::Damaged;
-use arrow_schema::DataType;
+use crate::pages::{JULIAN_DAY_OF_1970, MICROSECONDS_PER_DAY};
+use arrow_schema::{DataType, TimeUnit};
 use parquet::basic::Type;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_spec::block::{Column, Decimals, TextList};
+use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 
 /// The physical representation of a column's values in a Parquet page.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -14,9 +16,17 @@ pub enum Storage {
     Int32,
     /// An unsigned integer of the given number of bits, stored in 32 bits.
     Unsigned(u8),
+    /// A signed integer, or the bits of an unsigned one.
     Int64,
+    /// A timestamp as the nanoseconds of a day and a Julian day, which is decoded to microseconds.
+    Int96,
     /// A big-endian two's complement integer of the given number of bytes, at most eight.
     BigEndian(usize),
+    /// The units of a decimal, in 9 to 16 bytes of the same layout.
+    WideDecimal {
+        width: usize,
+        scale: u8,
+    },
     Float,
     Double,
     Boolean,
@@ -38,11 +48,16 @@ impl Storage {
             (Type::INT32, T::UInt16) => Self::Unsigned(16),
             (Type::INT32, T::UInt32) => Self::Unsigned(32),
             (Type::BOOLEAN, T::Boolean) => Self::Boolean,
-            (Type::INT64, T::Int64 | T::Timestamp(..) | T::Time64(_) | T::Duration(_)) => Self::Int64,
+            (Type::INT64, T::Int64 | T::UInt64 | T::Timestamp(..) | T::Time64(_) | T::Duration(_)) => Self::Int64,
+            (Type::INT96, T::Timestamp(TimeUnit::Microsecond, _)) => Self::Int96,
             (Type::INT32, _) if is_decimal => Self::Int32,
             (Type::INT64, _) if is_decimal => Self::Int64,
             (Type::FIXED_LEN_BYTE_ARRAY, _) if is_decimal && (1..=8).contains(&leaf.type_length()) => {
                 Self::BigEndian(leaf.type_length() as usize)
+            }
+            (Type::FIXED_LEN_BYTE_ARRAY, T::Decimal128(_, scale)) if (9..=16).contains(&leaf.type_length()) => {
+                let scale = u8::try_from(*scale).ok().filter(|scale| *scale <= DIGITS_MAX)?;
+                Self::WideDecimal { width: leaf.type_length() as usize, scale }
             }
             (Type::FLOAT, T::Float32) => Self::Float,
             (Type::DOUBLE, T::Float64) => Self::Double,
@@ -56,7 +71,8 @@ impl Storage {
         match self {
             Self::Int32 | Self::Unsigned(_) | Self::Float => 4,
             Self::Int64 | Self::Double => 8,
-            Self::BigEndian(width) => width,
+            Self::Int96 => 12,
+            Self::BigEndian(width) | Self::WideDecimal { width, .. } => width,
             Self::Boolean | Self::Text => 0,
         }
     }
@@ -73,6 +89,19 @@ impl Storage {
             let mut word = [0; 8];
             word[..WIDTH].copy_from_slice(&bytes);
             i64::from_be_bytes(word) >> (64 - 8 * WIDTH)
+        }
+        if let (Self::WideDecimal { width, scale }, Column::Decimal(decimals)) = (self, &mut *column) {
+            let append = match width {
+                9 => append_wide::<9>,
+                10 => append_wide::<10>,
+                11 => append_wide::<11>,
+                12 => append_wide::<12>,
+                13 => append_wide::<13>,
+                14 => append_wide::<14>,
+                15 => append_wide::<15>,
+                _ => append_wide::<16>,
+            };
+            return append(bytes, indexes, decimals, scale);
         }
         let ints = match column {
             Column::Float(floats) if self == Self::Double => return append(bytes, indexes, floats, f64::from_le_bytes),
@@ -98,26 +127,65 @@ impl Storage {
             Self::BigEndian(6) => append(bytes, indexes, ints, big_endian::<6>),
             Self::BigEndian(7) => append(bytes, indexes, ints, big_endian::<7>),
             Self::BigEndian(_) => append(bytes, indexes, ints, i64::from_be_bytes),
+            Self::Int96 => append(bytes, indexes, ints, int96_microseconds),
+            Self::WideDecimal { .. } => Err(Damaged),
             _ => append(bytes, indexes, ints, i64::from_le_bytes),
         }
     }
 }
 
+/// Wraps on overflow, as the `parquet` crate does. The checks of a page reject the timestamps for which that is wrong.
+fn int96_microseconds([nanos @ .., a, b, c, d]: [u8; 12]) -> i64 {
+    let days = i64::from(i32::from_le_bytes([a, b, c, d])) - JULIAN_DAY_OF_1970;
+    days.wrapping_mul(MICROSECONDS_PER_DAY).wrapping_add(i64::from_le_bytes(nanos) / 1_000)
+}
+
+/// Appends big-endian decimals. They stay 64-bit integers for as long as all of the column's values fit.
+fn append_wide<const WIDTH: usize>(
+    bytes: &[u8],
+    indexes: Option<&[u32]>,
+    out: &mut Decimals,
+    scale: u8,
+) -> Result<(), Damaged> {
+    let units_of = |bytes: [u8; WIDTH]| {
+        let mut word = [0; 16];
+        word[..WIDTH].copy_from_slice(&bytes);
+        i128::from_be_bytes(word) >> (128 - 8 * WIDTH)
+    };
+    if let Decimals::Scaled { units, .. } = out {
+        let (len, mut all_fit) = (units.len(), true);
+        append(bytes, indexes, units, |word| {
+            let wide = units_of(word);
+            all_fit &= i128::from(wide as i64) == wide;
+            wide as i64
+        })?;
+        if all_fit {
+            return Ok(());
+        }
+        units.truncate(len);
+    }
+    let mut all_valid = true;
+    append(bytes, indexes, out.widen(), |word| {
+        let decimal = Decimal::new(units_of(word), scale);
+        all_valid &= decimal.is_some();
+        decimal.unwrap_or(Decimal::ZERO)
+    })?;
+    if all_valid { Ok(()) } else { Err(Damaged) }
+}
+
 #[inline(always)]
-fn append<const WIDTH: usize, T: Default>(
+fn append<const WIDTH: usize, T>(
     bytes: &[u8],
     indexes: Option<&[u32]>,
     out: &mut Vec<T>,
-    convert: impl Fn([u8; WIDTH]) -> T,
+    mut convert: impl FnMut([u8; WIDTH]) -> T,
 ) -> Result<(), Damaged> {
     let words = bytes.as_chunks().0;
     match indexes {
         None => out.extend(words.iter().map(|word| convert(*word))),
         Some(indexes) => {
             check_indexes(indexes, words.len())?;
-            out.extend(
-                indexes.iter().map(|index| words.get(*index as usize).map_or_else(T::default, |word| convert(*word))),
-            );
+            out.extend(indexes.iter().map(|index| convert(words.get(*index as usize).copied().unwrap_or([0; WIDTH]))));
         }
     }
     Ok(())
