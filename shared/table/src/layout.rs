@@ -72,13 +72,15 @@ fn between_decimal_commas(head: &[u8]) -> (u8, Option<u8>) {
         let is_decimal = |at: usize| is_digit(at.checked_sub(1)) && is_digit(Some(at + 1));
         !is_number(trim(line)) && memchr::memchr_iter(b',', line).any(|at| !is_decimal(at))
     };
-    let lines = head.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty()).take(SNIFFED_RECORDS);
-    let has_list = lines.clone().next().is_some_and(|first| memchr::memmem::find(first, b", ").is_none());
-    match Vec::from_iter(lines.map(separates)).split_first() {
-        Some((true, rows)) if rows.is_empty() || rows.contains(&true) => (b',', None),
-        Some((first, rows)) => (b';', ((*first && has_list) || rows.contains(&true)).then_some(b',')),
-        None => (b';', None),
+    let mut lines = head.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty()).take(SNIFFED_RECORDS);
+    let first = lines.next().unwrap_or_default();
+    let (separated, others): (Vec<_>, Vec<_>) = lines.filter(|row| row.contains(&b',')).partition(|row| separates(row));
+    let has_no_rows = head.trim_ascii() == first.trim_ascii();
+    if separates(first) && (has_no_rows || separated.len() > others.len()) {
+        return (b',', None);
     }
+    let is_list = separates(first) && memchr::memmem::find(first, b", ").is_none();
+    (b';', (is_list || !separated.is_empty()).then_some(b','))
 }
 
 /// Returns the delimiter of a table that is said to have `width` columns, if that settles a doubt: between two
@@ -228,6 +230,10 @@ impl TextLayout {
                 (start, header_doubt) = (start + offset, Some(HeaderDoubt::BelowTitle));
             } else if let Some((_, offset)) = find_header(None) {
                 header_doubt = Some(HeaderDoubt::MayBeTitle(start + offset));
+            } else if let Some(offset) = header_with_other_delimiter(body, complete, delimiter, is_named)
+                && known.is_none()
+            {
+                header_doubt = Some(HeaderDoubt::MayBeTitle(start + offset));
             } else if lacks_row_names(&own) {
                 header_doubt = Some(HeaderDoubt::LacksRowNames);
             } else if starts_with_data(&own) {
@@ -363,6 +369,28 @@ fn header_below_title(lines: &[Line<'_>], is_named: Option<&dyn Fn(&str) -> bool
     (1..lines.len().min(TITLE_RECORDS_MAX + 1)).find(is_header)
 }
 
+/// Returns the offset of the second line, if it may be the header of a table that semicolons or tabs split evenly, and
+/// the first line, which has suggested `delimiter`, may be a title.
+fn header_with_other_delimiter(
+    text: &[u8],
+    complete: bool,
+    delimiter: u8,
+    is_named: Option<&dyn Fn(&str) -> bool>,
+) -> Option<usize> {
+    let first = lines(text, complete, delimiter).next()?;
+    if first.has_only_identifiers() || is_named.is_some_and(|is_named| first.names(is_named)) {
+        return None;
+    }
+    b";\t".iter().filter(|sign| **sign != delimiter).find_map(|sign| {
+        let own = Vec::from_iter(lines(text, complete, *sign).take(SNIFFED_RECORDS));
+        let [title, header, rows @ ..] = &own[..] else { return None };
+        let is_even = rows.len() > 1 && rows.iter().all(|row| row.cells.len() == header.cells.len());
+        let is_table = is_even && header.filled() > 1 && header.may_be_header();
+        let is_clean = || Misfits::count(&text[header.range.start..], *sign, &[delimiter]) == Misfits::default();
+        (title.cells.len() == 1 && is_table && is_clean()).then_some(header.range.start)
+    })
+}
+
 /// Returns whether every row begins with a row name for which the header has no field, so that rows have one field more
 /// than the header.
 fn lacks_row_names(lines: &[Line<'_>]) -> bool {
@@ -451,6 +479,10 @@ mod tests {
             ("Sales,,\nregion,qty,n\na,1,2\n", Some(HeaderDoubt::BelowTitle)),
             ("Qty,,\nAnn,x,y\nBob,3,4\n", Some(HeaderDoubt::MayBeTitle(6))),
             ("name,,\nAnn,x,y\nBob,3,4\n", Some(HeaderDoubt::MayBeTitle(7))),
+            ("Sales 2025\nName;City\nAnn;Oslo\nBob;Rome\n", Some(HeaderDoubt::MayBeTitle(11))),
+            ("Sales, 2025\nName;Price, EUR\nAnn;1,5\nBob;2,5\n", Some(HeaderDoubt::MayBeTitle(12))),
+            ("tags\na;b\nc;d\ne;f\n", None),
+            ("Id,Tags\n1,a;b\n2,c;d\n3,e;f\n", None),
             ("s1,s2\nBRCA1,NA,NA\nTP53,5,6\n", Some(HeaderDoubt::LacksRowNames)),
             ("Ann,3\nBob,4\n", Some(HeaderDoubt::MayBeData)),
             ("2025-01-31,x,3.5\n2025-02-01,y,4\n", Some(HeaderDoubt::MayBeData)),
