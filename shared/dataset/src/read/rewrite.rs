@@ -86,6 +86,10 @@ impl<'a> RecordEditor<'a> {
             if is_last {
                 return Ok(());
             }
+            if self.columns.is_some() && !self.edits_rows() {
+                out.write_all(&input)?;
+                return io::copy(source, out).map(drop);
+            }
             self.text.drain(..ready);
             self.footer.iter_mut().for_each(|start| *start -= ready);
             if input.len().max(self.text.len() / self.footer.len().max(1)) as u64 > RECORD_BYTES_MAX {
@@ -141,13 +145,25 @@ impl<'a> RecordEditor<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn is_null(&self, input: &[u8], field: Field) -> bool {
         let may_be_null = match field.raw(input) {
             [b'"', first, ..] | [first, ..] => self.null_starts[usize::from(*first)],
             [] => false,
         };
-        may_be_null && self.nulls.iter().any(|null| null.as_bytes() == field.text(input).trim_ascii())
+        may_be_null && self.is_null_text(input, field)
+    }
+
+    #[inline(never)]
+    fn is_null_text(&self, input: &[u8], field: Field) -> bool {
+        let text = field.text(input);
+        self.nulls.iter().any(|null| null.as_bytes() == text.trim_ascii())
+    }
+
+    /// Returns whether an option applies to the rows, and not only to the header.
+    fn edits_rows(&self) -> bool {
+        let Dialect { pad, comment, skip_footer, .. } = *self.dialect;
+        pad || comment.is_some() || skip_footer > 0 || !self.nulls.is_empty() || self.layout.width.is_some()
     }
 
     /// Applies the options to a record of `input`.
