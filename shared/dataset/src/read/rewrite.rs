@@ -86,10 +86,6 @@ impl<'a> RecordEditor<'a> {
             if is_last {
                 return Ok(());
             }
-            if self.columns.is_some() && !self.edits_rows() {
-                out.write_all(&input)?;
-                return io::copy(source, out).map(drop);
-            }
             self.text.drain(..ready);
             self.footer.iter_mut().for_each(|start| *start -= ready);
             if input.len().max(self.text.len() / self.footer.len().max(1)) as u64 > RECORD_BYTES_MAX {
@@ -158,12 +154,6 @@ impl<'a> RecordEditor<'a> {
     fn is_null_text(&self, input: &[u8], field: Field) -> bool {
         let text = field.text(input);
         self.nulls.iter().any(|null| null.as_bytes() == text.trim_ascii())
-    }
-
-    /// Returns whether an option applies to the rows, and not only to the header.
-    fn edits_rows(&self) -> bool {
-        let Dialect { pad, comment, skip_footer, .. } = *self.dialect;
-        pad || comment.is_some() || skip_footer > 0 || !self.nulls.is_empty() || self.layout.width.is_some()
     }
 
     /// Applies the options to a record of `input`.
