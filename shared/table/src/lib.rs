@@ -18,6 +18,7 @@
 
 pub mod columnar;
 pub mod dataset;
+mod delimiter;
 mod fields;
 mod file;
 mod growing;
@@ -34,6 +35,7 @@ mod totals;
 mod types;
 
 pub use columnar::{arrow_schema, check_formula_inputs, check_text_output, infer_columnar};
+pub use delimiter::{delimiter_for_width, delimiter_of};
 pub use file::TableFile;
 pub use growing::GrowingFile;
 pub use index::{RecordIndex, RecordIndexer};
@@ -41,7 +43,7 @@ pub use infer::{
     ColumnRole, ColumnRoles, InferOptions, InferRules, Inferred, SpellingSearch, infer, infer_bytes, infer_with,
     read_sample,
 };
-pub use layout::{HeaderDoubt, TextLayout, delimiter_for_width, delimiter_of};
+pub use layout::{HeaderDoubt, TextLayout};
 pub use projection::TableProjection;
 pub use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 pub use quipu_table_base::names::{displaced, is_positional, variable_of, variables as variables_of, words};

@@ -1,7 +1,7 @@
 //! Interprets the text files and partition directories that Quipu wrote. Their cells keep the spelling of the input.
 
+use crate::delimiter::DELIMITERS;
 use crate::infer::{csv_headers, needed_order, spelling_for};
-use crate::layout::DELIMITERS;
 use crate::read::{is_valid_cell, scalar_of};
 use crate::render::write_plain;
 use crate::{CsvCursor, delimiter_of};
