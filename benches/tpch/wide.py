@@ -1,4 +1,4 @@
-"""Jobs on Parquet values that are stored in more than a signed 64-bit int. The rows are the orders of `variations.py`."""
+"""Jobs on Parquet values that a signed 64-bit int may not hold. The rows are the orders of `variations.py`."""
 
 from datetime import datetime
 from pathlib import Path

@@ -324,7 +324,7 @@ fn each_run_commits_exactly_once() {
     for (more, code, message) in [
         ("--wait", 65, "holds a dataset already"),
         ("--wait --append --rows-as parquet", 65, "--append needs the same"),
-        ("--cron @yearly", 2, "--append or --overwrite"),
+        ("--cron @yearly", 2, "--append, --overwrite or"),
     ] {
         let said = refusal(&cluster, &format!("submit {job} {more}"), code);
         assert!(said.contains(message), "{said}");
