@@ -88,8 +88,7 @@ impl MapRenderer {
     /// Returns the header line if the output is CSV, and otherwise `None`.
     pub fn header(&self) -> Option<Vec<u8>> {
         let names = self.layout.headers(|input| self.schema.columns.get(input).map_or("", |column| &column.name));
-        let names = names.into_iter().map(|name| if self.trims { name.trim() } else { name });
-        (self.format == RowFormat::Csv).then(|| csv_header(names, self.delimiter()))
+        (self.format == RowFormat::Csv).then(|| csv_header(names.into_iter(), self.delimiter()))
     }
 
     /// Returns the separator of CSV output, which is the input's if that is CSV too.
