@@ -24,6 +24,7 @@ use parquet::errors::Result;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::snappy;
+use quipu_spec::calendar::MICROSECONDS_PER_DAY;
 use std::any::Any;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -52,7 +53,6 @@ const LEVEL_BYTES: u64 = 4;
 /// Largest Julian day for which an INT96 timestamp with a valid time of day fits in a 64-bit count of microseconds.
 const INT96_SAFE_DAYS: u32 = 104_000_000;
 pub(crate) const JULIAN_DAY_OF_1970: i64 = 2_440_588;
-pub(crate) const MICROSECONDS_PER_DAY: i64 = 86_400_000_000;
 /// Bytes of a string view.
 const VIEW_BYTES: u64 = 16;
 /// Bytes of the offset of a string in its dictionary page.

@@ -1,11 +1,12 @@
 //! Converts the values in a Parquet page to the representation that a block's column uses.
 
 use super::hybrid::Damaged;
-use crate::pages::{JULIAN_DAY_OF_1970, MICROSECONDS_PER_DAY};
+use crate::pages::JULIAN_DAY_OF_1970;
 use arrow_schema::{DataType, TimeUnit};
 use parquet::basic::Type;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_spec::block::{Column, Decimals, TextList};
+use quipu_spec::calendar::MICROSECONDS_PER_DAY;
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 
 /// The physical representation of a column's values in a Parquet page.
