@@ -76,8 +76,6 @@ def spellings(job: Job, text: str) -> Iterator[str]:
     if "--escape-formulas" in job:
         text = text.removeprefix("'")
     yield text
-    if "--trim" in job:
-        yield text.strip()
     if "--decimal" in job:
         yield text.replace(".", "").replace(",", ".")
     elif "--thousands" in job:

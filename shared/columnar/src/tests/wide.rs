@@ -84,3 +84,15 @@ fn int96_timestamps_match_arrow_reader() {
         assert_decoders_agree(writer.into_inner().unwrap().into());
     }
 }
+
+#[test]
+fn wide_columns_are_decoded_only_for_selected_rows() {
+    let decimals = Decimal128Array::from(vec![1; 10]).with_precision_and_scale(38, 4).unwrap();
+    let columns: [(_, ArrayRef); 2] = [("d", Arc::new(decimals)), ("u", Arc::new(UInt64Array::from(vec![1; 10])))];
+    let bytes = written(&RecordBatch::try_from_iter(columns).unwrap(), WriterProperties::default());
+    let schema = schema(&bytes);
+    let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
+    let mut reader = reader(&file, &schema, &[0, 1], Decode::Wanted, 0..10).unwrap();
+    reader.begin_block(&mut Block::default()).unwrap().unwrap();
+    assert_eq!([reader.is_deferred(0), reader.is_deferred(1)], [true; 2]);
+}
