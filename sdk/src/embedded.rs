@@ -20,6 +20,7 @@ use quipu_net::tasks;
 use quipu_net::wire::WorkerCommand;
 use quipu_node::config::{LimitsConfig, WorkerConfig};
 use quipu_node::files::SharedDirs;
+use quipu_node::spill::{client_spill_directory, usable_spill_dir};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::{Generation, JobId, NodeId, Role, WorkerId};
 use quipu_worker::cache::ShardCache;
@@ -82,9 +83,13 @@ impl Embedded {
         admission.limits.jobs_kept_max = JOBS_KEPT_MAX;
         admission.unsorted_bytes_max = ClientSpace::unsorted_bytes_max(worker);
         admission.scan_bytes_max = Some(scan_bytes_max(worker));
+        let spill = (worker.memory_bytes_max > 0).then(|| (client_spill_directory(worker), worker.memory_bytes_max));
         // A short job spends much of its time here, so the two nodes start on different threads.
         let starting = tasks::spawn(async move {
             let mut master = LocalMasterArgs::in_memory(admission);
+            if let Some((directory, memory_bytes)) = spill {
+                master = master.with_spill(directory, memory_bytes);
+            }
             // Allow shorter shards, because dispatching a shard within one process needs no network round trip.
             master.tunables.scheduler.short_job_shard_min_ms = 2;
             LocalMaster::start(master).await
@@ -168,6 +173,7 @@ fn worker_args(worker: &WorkerConfig, limits: &LimitsConfig, storage: SharedStor
     let more = lookups.saturating_sub(FormulaLimits::default().lookup_bytes_max);
     let memory_bytes_max =
         worker.memory_bytes(slots, memory_bytes_max()) + if worker.memory_bytes_max == 0 { more } else { 0 };
+    let spilling = WorkerConfig { spill_dir: usable_spill_dir(worker), ..worker.clone() };
     WorkerTreeArgs {
         identity,
         embedded: true,
@@ -175,7 +181,7 @@ fn worker_args(worker: &WorkerConfig, limits: &LimitsConfig, storage: SharedStor
         memory_bytes_max,
         memory_growth: BudgetGrowth { slots, bytes_max: worker.grown_memory_bytes_max() },
         storage,
-        exchange: RunExchange::embedded(RunStore::new(worker, memory_bytes_max, false)),
+        exchange: RunExchange::embedded(RunStore::new(&spilling, memory_bytes_max, false)),
         cache: ShardCache::from_config(worker),
         before_task: None,
     }

@@ -9,12 +9,14 @@ use quipu_master_input::uploads::Uploads;
 use quipu_master_jobs::admission::Admission;
 use quipu_master_jobs::entry::JobTable;
 use quipu_master_jobs::opening::{JobOpener, ResultStorage};
+use quipu_master_results::local_spill::LocalSpill;
 use quipu_master_store::command::{Command, Conclusion};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::{Opened, Store, StoreError};
 use quipu_node::live::Live;
 use quipu_spec::ids::{Epoch, JobId};
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -38,11 +40,16 @@ impl LocalMasterArgs {
         Self {
             store: Opened::in_memory(),
             admission,
-            results: ResultStorage::Memory,
+            results: ResultStorage::Memory { spill: None },
             uploads: None,
             eval,
             tunables: Tunables::default(),
         }
+    }
+
+    /// Makes the master spill groups to temporary files in `directory`, for a process that may use `memory_bytes`.
+    pub fn with_spill(self, directory: PathBuf, memory_bytes: u64) -> Self {
+        Self { results: ResultStorage::Memory { spill: Some(LocalSpill::new(directory, memory_bytes)) }, ..self }
     }
 }
 

@@ -233,7 +233,7 @@ impl JobEntry {
     }
 
     pub fn spill_space(&self) -> SpillSpace<'_> {
-        self.results.disk().map(|disk| disk as _)
+        self.results.spill_space()
     }
 
     /// Returns the bytes of memory that the job's merged partials take.

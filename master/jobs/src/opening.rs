@@ -15,6 +15,7 @@ use quipu_calc::table::dataset::DatasetIndex;
 use quipu_master_input::dataset::{AdmittedParts, RowIndex};
 use quipu_master_input::table_index::{TableIndex, TableLocation};
 use quipu_master_input::uploads::Uploads;
+use quipu_master_results::local_spill::LocalSpill;
 use quipu_master_results::log::{DiskResults, RECORD_BYTES_MAX, ResultLog};
 use quipu_master_stages::partials::Recorded;
 use quipu_master_store::blobs::{Blob, OutputBlob};
@@ -39,13 +40,22 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub enum ResultStorage {
     /// Results stay in memory for one reader. Used by an embedded master, whose client is in the same process.
-    Memory,
+    Memory {
+        /// Where groups spill, if the process's memory is limited.
+        spill: Option<LocalSpill>,
+    },
     /// Results go into the store, and into files in a directory.
     Disk {
         dir: PathBuf,
         /// The maximum bytes of one job's results.
         job_bytes_max: u64,
     },
+}
+
+impl ResultStorage {
+    fn local_spill(&self) -> Option<LocalSpill> {
+        if let Self::Memory { spill } = self { spill.clone() } else { None }
+    }
 }
 
 #[derive(Clone)]
@@ -97,7 +107,7 @@ impl JobOpener {
                 results.rewind();
                 results
             }
-            None => ResultLog::in_memory(header),
+            None => ResultLog::in_memory(header).with_local_spill(self.results.local_spill()),
         };
         let results = if admitted.selector.is_some() { results.with_hidden_outputs() } else { results };
         let age = Duration::from_millis(unix_ms().saturating_sub(record.fixed.submitted_at_ms));
@@ -241,7 +251,7 @@ impl JobOpener {
     /// Returns the location of a job's results on the disk, or `None` if results are kept in memory.
     pub fn disk_results(&self, job: JobId, namespace: &Namespace) -> Option<DiskResults> {
         match &self.results {
-            ResultStorage::Memory => None,
+            ResultStorage::Memory { .. } => None,
             ResultStorage::Disk { dir, job_bytes_max } => Some(DiskResults {
                 store: Arc::clone(&self.store),
                 job,

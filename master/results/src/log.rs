@@ -12,9 +12,11 @@ mod reading;
 
 pub use reading::split_into_chunks;
 
+use crate::local_spill::LocalSpill;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_api::service::{Code, ServiceError};
+use quipu_calc::reduce::{RunFile, RunStorage};
 use quipu_master_store::apply::UNMERGED_BYTES_MAX;
 use quipu_master_store::blobs::{Blob, OutputBlob};
 use quipu_master_store::ledger::{ByteLedger, StorageReservation, StoredKind};
@@ -26,6 +28,7 @@ use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,6 +48,8 @@ const RECORDED_BYTES_MAX: u64 = 1 << 20;
 pub enum StoredRows {
     /// The rows are in memory.
     Memory(Bytes),
+    /// The rows are in this range of an embedded master's temporary file.
+    Temporary(Arc<dyn RunFile>, Range<usize>),
     /// The rows are in the shard's record.
     Record,
     Spooled {
@@ -115,6 +120,7 @@ pub struct ResultLog {
     inner: Mutex<ResultParts>,
     header: Bytes,
     storage: Storage,
+    local_spill: Option<LocalSpill>,
     /// Whether the log was created for intermediate outputs, which are hidden from readers.
     hides_outputs: bool,
     changed: watch::Sender<()>,
@@ -178,7 +184,21 @@ impl ResultLog {
 
     fn new(header: Bytes, storage: Storage, inner: ResultParts) -> Self {
         let (changed, _) = watch::channel(());
-        Self { inner: Mutex::new(inner), header, storage, hides_outputs: false, changed }
+        Self { inner: Mutex::new(inner), header, storage, local_spill: None, hides_outputs: false, changed }
+    }
+
+    /// Lets the groups of a job whose results are in memory spill to temporary files.
+    pub fn with_local_spill(self, local_spill: Option<LocalSpill>) -> Self {
+        Self { local_spill, ..self }
+    }
+
+    pub fn local_spill(&self) -> Option<&LocalSpill> {
+        self.local_spill.as_ref()
+    }
+
+    /// Returns the storage to which the job's runs of groups may spill.
+    pub fn spill_space(&self) -> Option<&dyn RunStorage> {
+        self.disk().map(|disk| disk as _).or(self.local_spill().map(|spill| spill as _))
     }
 
     /// Hides the outputs of shards from readers.
@@ -291,7 +311,7 @@ impl ResultLog {
             match stored {
                 StoredRows::Spooled { offset, len, .. } => file_end = file_end.max(offset + len),
                 StoredRows::Blob(blob) => blob_bytes += blob.len,
-                StoredRows::Memory(_) | StoredRows::Record => {}
+                StoredRows::Memory(_) | StoredRows::Temporary(..) | StoredRows::Record => {}
             }
         }
         (inner.spooled_bytes, inner.blob_bytes) = (file_end, blob_bytes);
@@ -511,7 +531,7 @@ impl StoredRows {
     fn file_bytes(&self) -> Option<u64> {
         match *self {
             Self::Spooled { len, .. } | Self::Blob(OutputBlob { len, .. }) => Some(len),
-            Self::Memory(_) | Self::Record => None,
+            Self::Memory(_) | Self::Temporary(..) | Self::Record => None,
         }
     }
 }

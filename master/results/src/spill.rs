@@ -3,6 +3,7 @@
 //! The files are anonymous and never synced: the job log has the same data, and a restarted master writes the files
 //! again. While open, they count against the namespace's quota and the disk, as results do.
 
+use crate::local_spill::read_groups;
 use crate::log::DiskResults;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::budget::Charge;
@@ -14,7 +15,6 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 
 /// A merged run stays in memory while its size is at most `1 / KEPT_PART` of its namespace's memory budget.
 const KEPT_PART: u64 = 3;
@@ -58,11 +58,7 @@ impl RunFile for SpilledRun {
     }
 
     fn read(&self, bytes: Range<usize>) -> Result<Vec<u8>, ReduceError> {
-        let mut read = vec![0; bytes.len()];
-        match self.file.read_exact_at(&mut read, bytes.start as u64) {
-            Ok(()) => Ok(read),
-            Err(error) => Err(ReduceError::Storage { code: Code::SpoolRead, message: format!("read groups: {error}") }),
-        }
+        read_groups(&self.file, bytes)
     }
 }
 

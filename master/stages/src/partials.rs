@@ -10,7 +10,7 @@ use quipu_master_store::command::Completion;
 use quipu_master_store::progress::Progress;
 use quipu_scheduler::merging::{MergeGoal, RunStatus};
 
-/// The storage for spilling large runs; `None` on an embedded master.
+/// The storage for spilling large runs; `None` on an embedded master whose memory is not limited.
 pub type SpillSpace<'a> = Option<&'a dyn RunStorage>;
 
 /// The part of a job's recorded progress that the master keeps in memory.

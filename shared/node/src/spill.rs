@@ -5,7 +5,7 @@ use nix::unistd::{AccessFlags, access};
 use std::path::PathBuf;
 
 fn is_writable(path: &PathBuf) -> bool {
-    access(path, AccessFlags::W_OK).is_ok()
+    path.is_dir() && access(path, AccessFlags::W_OK).is_ok()
 }
 
 /// Returns a temporary directory that is not a `tmpfs`, where spilling would only take more memory.
@@ -21,8 +21,13 @@ pub fn temporary_directory_on_disk() -> Option<PathBuf> {
     Some(std::env::temp_dir())
 }
 
-/// Returns the directory for the rows that a client sorts. A client may share its configuration with the workers of a
-/// cluster, without having their `worker.spill_dir`.
+/// Returns `worker.spill_dir` if this process can write there. A client may share its configuration with the workers
+/// of a cluster, without having their directory.
+pub fn usable_spill_dir(config: &WorkerConfig) -> Option<PathBuf> {
+    config.spill_dir.clone().filter(is_writable)
+}
+
+/// Returns the directory for the rows that a client sorts, and for the groups of its embedded master.
 pub fn client_spill_directory(config: &WorkerConfig) -> PathBuf {
-    config.spill_dir.clone().filter(is_writable).or_else(temporary_directory_on_disk).unwrap_or_else(std::env::temp_dir)
+    usable_spill_dir(config).or_else(temporary_directory_on_disk).unwrap_or_else(std::env::temp_dir)
 }

@@ -172,7 +172,7 @@ impl RunStore {
     }
 
     fn spill_error(&self, cause: &io::Error) -> io::Error {
-        io::Error::other(format!("spill to {} (worker.spill_dir): {cause}", self.directory.display()))
+        io::Error::other(format!("spill to {}: {cause}; worker.spill_dir sets the directory", self.directory.display()))
     }
 
     fn find(&self, namespace: &Namespace, job: JobId, run: &StageRun) -> Option<Arc<[RunSegment]>> {

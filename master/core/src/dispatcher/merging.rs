@@ -47,7 +47,10 @@ impl Merging {
         count_runs(ctx, entry);
         let memory = ctx.args.opener.ledger.memory();
         let (exceeds_memory, disk) = (entry.charge_without_compacting(memory).is_err(), disk_space(entry));
-        let runs = RunStatus { exceeds_memory, disk, ..entry.recorded().run_status(entry.spill_space()) };
+        let runs = entry.recorded().run_status(entry.spill_space());
+        // The ledger of an embedded master does not know the process's limit, so there shards wait for every spill.
+        let exceeds_memory = exceeds_memory || (runs.is_spill_due && entry.results.local_spill().is_some());
+        let runs = RunStatus { exceeds_memory, disk, ..runs };
         if !self.state.admit(entry.id, runs, new_bytes) {
             entry.charge_memory(memory)?;
         }
@@ -60,7 +63,7 @@ impl Merging {
     /// Starts a compaction. The merged run arrives as [`DispatcherMessage::Compacted`].
     fn compact(&self, ctx: &Context, entry: &Arc<JobEntry>, goal: MergeGoal) {
         let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
-        let disk = entry.results.disk().cloned();
+        let results = Arc::clone(&entry.results);
         // A weak reference, so that a job that ends while waiting for a permit frees its memory immediately.
         let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(&self.permits), ctx.myself.clone());
         tasks::spawn(async move {
@@ -72,8 +75,7 @@ impl Merging {
             let Some((groups, whole)) = taken else { return };
             let compact = move || {
                 let whole = (goal != MergeGoal::Spill).then_some(whole);
-                merge_runs(&groups, goal, disk.as_ref().map(|disk| disk as _))
-                    .map(|runs| Box::new(Compaction { runs, whole }))
+                merge_runs(&groups, goal, results.spill_space()).map(|runs| Box::new(Compaction { runs, whole }))
             };
             let compacted = permit.run(move || compact().map_err(job_error)).await;
             // If the dispatcher has stopped, its successor reads the partials again.

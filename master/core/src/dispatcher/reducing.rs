@@ -13,6 +13,7 @@ use quipu_master_access::permits::{NamespacePermit, NamespacePermits};
 use quipu_master_jobs::entry::JobEntry;
 use quipu_master_jobs::errors::store_error;
 use quipu_master_results::chunks::ResultChunkWriter;
+use quipu_master_results::local_spill::LocalResultWriter;
 use quipu_master_results::spill::storage_error;
 use quipu_master_stages::graph::FinalStage;
 use quipu_master_stages::merge::{MergeInput, check_file_list};
@@ -142,6 +143,12 @@ fn result(
             return Ok(PassEnd::Digest(hasher.finalize()));
         }
         Some(groups) if limit.is_chunked => write_in_chunks(entry, groups, limit.bytes_max)?,
+        Some(groups) if let Some(spill) = entry.results.local_spill() => {
+            let mut writer = LocalResultWriter::new(spill);
+            let estimates =
+                entry.admitted.shape.write_groups(groups, limit.bytes_max, &mut |bytes| writer.push(bytes))?;
+            (writer.finish(&entry.results), estimates)
+        }
         _ => {
             let (document, estimates) =
                 entry.admitted.shape.finish_with_estimates(reducers, rows, failed, limit.bytes_max)?;

@@ -160,6 +160,9 @@ impl ResultLog {
     fn read_stored(&self, first_row: u64, stored: &StoredRows) -> Result<(Bytes, BlobRange), String> {
         match (stored, &self.storage) {
             (StoredRows::Memory(bytes), _) => Ok((bytes.clone(), BlobRange::default())),
+            (StoredRows::Temporary(file, range), _) => {
+                Ok((file.read(range.clone()).map_err(|error| error.to_string())?.into(), BlobRange::default()))
+            }
             (StoredRows::Record, Storage::Disk(disk)) => match disk.store.output(disk.job, first_row) {
                 Ok(Some(OutputRecord::Inline(bytes))) => Ok((bytes, BlobRange::default())),
                 Ok(_) => Err("they are not there".into()),
