@@ -58,6 +58,8 @@ const WINDOW_BYTES_TARGET: u64 = 8 << 20;
 const ARGUMENT_ROWS_FACTOR: u64 = 4;
 /// The number of shards that fit in [`Admission::unsorted_bytes_max`].
 const UNSORTED_SHARDS: u64 = 4;
+/// The largest limit of a sort for which a shard's output is small. Several times the limit pass the shard's threshold.
+const SMALL_LIMIT_MAX: u64 = 1_000;
 
 impl Admission {
     /// Returns the plan of a job that was admitted earlier, or `None` if its spec no longer compiles.
@@ -67,10 +69,10 @@ impl Admission {
     }
 
     /// Returns the memory for rows that wait for the sort of the job's client, if it is limited. Few rows wait if shards
-    /// keep a threshold.
+    /// keep a threshold for a small limit.
     pub(crate) fn unsorted_bytes_of(&self, spec: &JobSpec) -> Option<u64> {
         let is_sorted = spec.client_selects_rows() && !spec.row_sort_keys().is_empty();
-        let keeps_many = spec.client_limit.is_none_or(|rows| rows > THRESHOLD_ROWS_MAX);
+        let keeps_many = spec.client_limit.is_none_or(|rows| rows > SMALL_LIMIT_MAX);
         if is_sorted && keeps_many { self.unsorted_bytes_max } else { None }
     }
 
