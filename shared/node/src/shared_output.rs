@@ -16,6 +16,9 @@ use std::path::{Path, PathBuf};
 
 /// The permission bits that a new file inherits from its directory.
 const FILE_BITS: u32 = 0o664;
+/// The mode bits that a new directory inherits from its parent.
+const DIRECTORY_BITS: u32 = 0o2777;
+const PUBLIC_WRITE_BIT: u32 = 0o002;
 /// The mode bits of a group-shared directory: set-group-id, and write access for the group.
 const SHARED_BITS: u32 = 0o2020;
 const GROUP_BITS: u32 = 0o070;
@@ -256,7 +259,9 @@ impl OutputRoot<'_> {
         };
         let directory = self.open(path)?;
         if is_new {
-            self.inherit(&directory, &parent, 0o3777)?;
+            // The sticky bit keeps other users from replacing the manifest. It is inherited only where everyone may write.
+            let is_public = parent.metadata()?.mode() & PUBLIC_WRITE_BIT != 0;
+            self.inherit(&directory, &parent, DIRECTORY_BITS | if is_public { STICKY_BIT } else { 0 })?;
         }
         parent.sync_all().map(|()| directory)
     }
@@ -300,6 +305,16 @@ mod tests {
         assert_eq!((mode(&file), mode(&root.path().join("a/b"))), (0o660, 0o770));
         assert_eq!(fs::read(&file).unwrap(), b"x");
         assert_eq!(fs::read_dir(root.path().join("a/_staging")).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn directories_inherit_the_sticky_bit_only_if_everyone_may_write() {
+        for (outer, inner) in [(0o3770, 0o2770), (0o1777, 0o1777)] {
+            let root = tempfile::tempdir().unwrap();
+            fs::set_permissions(&root, Permissions::from_mode(outer)).unwrap();
+            SharedDirs::Below(vec![root.path().into()]).open_lock(&root.path().join("a/lock")).unwrap();
+            assert_eq!(fs::metadata(root.path().join("a")).unwrap().mode() & 0o7777, inner);
+        }
     }
 
     #[test]

@@ -57,6 +57,11 @@ impl SharedView {
         self.standing == Standing::Known
     }
 
+    /// Returns whether these nodes find the dataset on the mount that earlier jobs wrote to.
+    fn is_in_use(&self) -> bool {
+        self.is_known() && self.content == StorageContent::Dataset
+    }
+
     /// Returns whether the only evidence for this storage is the datasets that a read-only node finds there.
     fn is_only_read(&self) -> bool {
         !(self.has_writer || self.is_accepted || self.is_network || self.is_known())
@@ -144,8 +149,14 @@ impl Views {
             if other.rank() == best.rank() {
                 // The larger group may have a private dataset beneath the mount point of the read-only node.
                 other.nodes.len() + self.unknown >= size || (other.is_only_read() && other.point_len > best.point_len)
+            } else if best.is_accepted {
+                // A backup of the storage in use may contain an acceptance that was already used.
+                other.is_in_use()
+                    && !best.is_known()
+                    && other.is_network >= best.is_network
+                    && other.nodes.len() >= size
             } else {
-                other.nodes.len() > size && !best.is_accepted && other.is_network == best.is_network
+                other.nodes.len() > size && other.is_network == best.is_network
             }
         };
         if self.views.iter().filter(|other| other.nodes != best.nodes).any(is_competitor) {

@@ -99,7 +99,10 @@ impl DatasetWriter {
         if read.is_some_and(conflicts) {
             return Err(DatasetError::InvalidData {
                 message: format!("conflict: another commit has changed {} since this job read it", self.dir.root),
-                hint: Some("nothing was overwritten; run the command again, so that it reads the current rows"),
+                hint: Some(
+                    "nothing was overwritten; run the command again, so that it reads the current rows. If that fails \
+                     too, check that the client has the same mount as the workers",
+                ),
             });
         }
         (new.format, new.partition_by) = (format, partition_by);

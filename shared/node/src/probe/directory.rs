@@ -8,6 +8,7 @@ use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 use quipu_spec::storage::{Mount, StorageContent, StorageProblem};
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of a directory's entries that are searched for other datasets.
@@ -75,12 +76,22 @@ impl<'a> OutputDirectory<'a> {
             let mount = deepest.mount()?;
             match openat(&deepest.directory, name, flags, Mode::from_bits_truncate(0o644)) {
                 Err(Errno::ENOENT) => {}
+                Err(errno @ (Errno::EACCES | Errno::EROFS)) if deepest.is_empty() => {
+                    let (error, path) = (io::Error::from(errno), deepest.path.display());
+                    return Err(StorageProblem::Denied(format!(
+                        "{error}; {path} is empty, so check that it is mounted"
+                    )));
+                }
                 created => {
                     return created.map(|_| (deepest.levels_up, mount)).map_err(|errno| io_problem(errno.into()));
                 }
             }
         }
         Err(StorageProblem::Missing)
+    }
+
+    fn is_empty(&self) -> bool {
+        fs::read_dir(&self.path).is_ok_and(|mut entries| entries.next().is_none())
     }
 
     pub(super) fn mount(&self) -> Result<Mount, StorageProblem> {

@@ -219,6 +219,18 @@ fn new_storage_is_used_once_two_nodes_share_it() {
 }
 
 #[test]
+fn acceptance_in_a_copy_does_not_overrule_the_storage_in_use() {
+    let copy_is_accepted = |workers: &[Site]| {
+        let mut world = with_history(workers);
+        (world.disk(1).is_accepted, world.disk(1).content) = (true, StorageContent::Dataset);
+        world.disk(SHARED).content = StorageContent::Dataset;
+        world
+    };
+    assert_refused(&mut copy_is_accepted(&[Site::on(SHARED), Site::on(1)]), "other storage");
+    assert_eq!(write(&mut copy_is_accepted(&[Site::on(SHARED), Site::on(1), Site::on(1)])), Ok(vec![1]));
+}
+
+#[test]
 fn operator_needs_to_accept_new_storage_only_once() {
     let mut world = with_history(&[Site::unmounted(1)]);
     world.disk(1).is_accepted = true;
