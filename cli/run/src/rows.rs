@@ -311,7 +311,7 @@ impl RowsPlan {
             runner::run(session, submission, encoder.as_mut(), &mut out, progress).await
         };
         match staging {
-            Some(staging) => staging.end(ran.and_then(|job| out.commit().map(|()| job))).await.map(Some),
+            Some(staging) => staging.end(session, ran.and_then(|job| out.commit().map(|()| job))).await.map(Some),
             None => Ok(Some((ran?, PendingOutput::from_destination(out)?))),
         }
     }

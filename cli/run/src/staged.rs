@@ -120,6 +120,8 @@ pub(crate) struct StagedOutput(OutputTarget);
 pub(crate) struct Staging {
     thread: JoinHandle<Result<PendingCommit, DatasetError>>,
     review: Option<CommitReview>,
+    /// Whether workers write and commit the files, so that the job's outcome counts even after a signal.
+    is_direct: bool,
 }
 
 async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Failure> {
@@ -217,16 +219,17 @@ impl StagedOutput {
             let warning = blocking(&session.signals, move || Ok(output_file_warning(&url))).await?;
             warning.iter().for_each(|text| session.ui.warn(text));
             let thread = spawn_blocking(move || self.0.stage_object(&mut results));
-            return Ok(Some((out, Staging { thread, review: None })));
+            return Ok(Some((out, Staging { thread, review: None, is_direct: false })));
         }
         // A job on an embedded cluster dies with this process. So this process holds a file lock for the run, from
         // which other writers can tell whether the run has died.
-        let claims = self.is_direct() && !session.remote;
+        let is_direct = self.is_direct();
+        let claims = is_direct && !session.remote;
         let (mut job, target) = (spec.clone(), self.0.with_key(key).with_origin(origin));
-        let slots = session.planner.config.worker.slots;
+        let (slots, cancel) = (session.planner.config.worker.slots, session.signals.cancel.clone());
         let begin = move || {
             target.type_empty_columns(&mut job);
-            let mut writer = target.begin_run(job.clone(), codec)?.with_slots(slots);
+            let mut writer = target.begin_run(job.clone(), codec)?.with_slots(slots).with_cancel(cancel);
             if claims && !writer.is_repeat() {
                 writer.claim()?;
             }
@@ -257,15 +260,30 @@ impl StagedOutput {
         writer.set_sink(spec);
         apply_strict(session, spec);
         let review = writer.take_review();
-        Ok(Some((out, Staging { thread: spawn_blocking(move || writer.stage(&mut results)), review })))
+        Ok(Some((out, Staging { thread: spawn_blocking(move || writer.stage(&mut results)), review, is_direct })))
     }
 }
 
 impl Staging {
     /// Waits for the staging thread, and returns the job's outcome `ran` with the staged output. The caller must have
-    /// closed its [`Destination`].
-    pub(crate) async fn end<T>(self, ran: Result<T, Failure>) -> Result<(T, PendingOutput), Failure> {
-        let staged = ended(self.thread).await;
+    /// closed its [`Destination`]. After a signal, still waits until the thread has removed its files.
+    pub(crate) async fn end<T>(
+        self,
+        session: &Session,
+        ran: Result<T, Failure>,
+    ) -> Result<(T, PendingOutput), Failure> {
+        let mut thread = pin!(ended(self.thread));
+        let staged = tokio::select! {
+            biased;
+            () = session.signals.first(), if !self.is_direct => {
+                session.signals.cancel.cancel();
+                if let Ok(staged) = thread.await {
+                    let _ = spawn_blocking(move || drop(staged)).await;
+                }
+                return Err(runner::interrupted());
+            }
+            staged = &mut thread => staged,
+        };
         match ran {
             Ok(ran) => Ok((ran, PendingOutput::Staged(staged?, self.review.map(Box::new)))),
             // A broken pipe means that the staging thread has failed, so prefer that thread's error.

@@ -28,6 +28,7 @@ pub use overlap::output_file_warning;
 pub use repeat::{RunOrigin, TableOrigin};
 pub use review::CommitReview;
 
+use crate::cancel::Cancel;
 use crate::dir::layout::{PRIVATE_DIR, absolute, name_of, staged_path};
 use crate::dir::{DatasetDir, DatasetRun, Manifest, Selection, new_run_id};
 use crate::error::DatasetError;
@@ -296,6 +297,7 @@ pub struct DatasetWriter {
     limits: FormulaLimits,
     splitter: Splitter,
     slots: u32,
+    cancel: Cancel,
     run: DatasetRun,
     origin: RunOrigin,
     /// The names of the input columns without a value in the sampled rows.
@@ -354,6 +356,7 @@ impl DatasetWriter {
             limits,
             splitter,
             slots: 0,
+            cancel: Cancel::default(),
             run,
             origin,
             empty_columns: empty_columns.names,
@@ -371,6 +374,12 @@ impl DatasetWriter {
     /// Limits the cores on which [`Self::stage`] partitions rows, like `worker.slots`. The default, 0, allows all.
     pub fn with_slots(mut self, slots: u32) -> Self {
         self.slots = slots;
+        self
+    }
+
+    /// Makes [`Self::stage`] fail before its next file once `cancel` is cancelled.
+    pub fn with_cancel(mut self, cancel: Cancel) -> Self {
+        self.cancel = cancel;
         self
     }
 
@@ -468,6 +477,10 @@ impl DatasetWriter {
         let mut uploads = UploadQueue::new(&self.dir.stores, UPLOADING_BYTES_MAX);
         let upload_error = |FailedUpload { url, error }| DatasetError::object(&url, error);
         let split = self.splitter.split_on(self.slots, results, &mut |dirs, bytes, rows| {
+            if self.cancel.is_cancelled() {
+                failure = Some(DatasetError::Cancelled);
+                return Err(io::ErrorKind::Other.into());
+            }
             let file = if extends_parquet {
                 enum_columns.conform(&[bytes], || enums::stored_types(&self.dir, None)).map_err(|error| {
                     failure = Some(error);
