@@ -51,6 +51,10 @@ pub fn caveat(one: &DataType, other: &DataType) -> Option<(&'static str, &'stati
         (DataType::Timestamp(_, one), DataType::Timestamp(_, other)) if one != other => {
             Some(("all are taken in UTC", "timestamp"))
         }
+        (DataType::Date32 | DataType::Date64, DataType::Timestamp(_, Some(_)))
+        | (DataType::Timestamp(_, Some(_)), DataType::Date32 | DataType::Date64) => {
+            Some(("the dates are taken as midnight in UTC", "timestamp"))
+        }
         _ if rounds(one, other) || rounds(other, one) => {
             Some(("it is read as float, which rounds numbers of more than 15 digits", "float"))
         }

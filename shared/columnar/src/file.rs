@@ -171,14 +171,28 @@ impl ColumnarFile {
         })
     }
 
-    /// Returns whether Parquet's statistics show that the column `name` has ints beyond those that floats hold exactly.
-    pub fn has_long_ints(&self, name: &str) -> bool {
-        let Some(file) = self.parquet() else { return false };
-        let column = self.types().fields().iter().position(|field| same_name(field.name(), name));
-        let Some(leaf) = column.and_then(|column| file.leaf_of(column)) else { return false };
-        (0..file.footer.row_groups.groups.len()).any(|group| {
-            let Some(Statistics::Int64(own)) = file.footer.statistics(group, leaf) else { return false };
-            own.min_opt().into_iter().chain(own.max_opt()).any(|bound| bound.unsigned_abs() > EXACT_INT_MAX)
+    /// Returns whether Parquet's statistics show that the column `name` has ints or decimals with more digits than floats
+    /// keep.
+    pub fn has_long_numbers(&self, name: &str) -> bool {
+        const EXACT_DECIMAL_MAX: u64 = 10_u64.pow(15);
+        let Some((file, column)) = self.parquet().zip(self.column_named(name)) else { return false };
+        let (Some(leaf), is_decimal) = (file.leaf_of(column), self.types().field(column).data_type().is_decimal())
+        else {
+            return false;
+        };
+        let exact_max = if is_decimal { EXACT_DECIMAL_MAX } else { EXACT_INT_MAX };
+        let is_long = |big_endian: &[u8]| {
+            let sign = big_endian.first().map_or(0.0, |first| -f64::from(first >> 7));
+            big_endian.iter().fold(sign, |high, byte| high * 256.0 + f64::from(*byte)).abs() > exact_max as f64
+        };
+        (0..file.footer.row_groups.groups.len()).any(|group| match file.footer.statistics(group, leaf) {
+            Some(Statistics::Int64(own)) => {
+                own.min_opt().into_iter().chain(own.max_opt()).any(|bound| bound.unsigned_abs() > exact_max)
+            }
+            Some(own @ (Statistics::FixedLenByteArray(_) | Statistics::ByteArray(_))) if is_decimal => {
+                own.min_bytes_opt().into_iter().chain(own.max_bytes_opt()).any(is_long)
+            }
+            _ => false,
         })
     }
 

@@ -16,6 +16,7 @@ pub(crate) use rules::{needed_order, spelling_for};
 pub(crate) use together::unite_spellings;
 
 use super::cell::{MomentKind, trim};
+use super::field_changes::FieldChange;
 use super::fields::walk;
 use super::json_record::each_member;
 use super::{
@@ -27,7 +28,7 @@ use quipu_columnar::format_name;
 use quipu_kernel::syntax::is_identifier;
 use quipu_spec::job::{TableFormat, TableSchema};
 use reading::{ColumnReading, read_columns};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io::Read;
 use std::sync::Arc;
 
@@ -86,6 +87,11 @@ pub(super) struct StoredFacts {
     pub(crate) widened: Vec<(usize, String)>,
     /// The texts of the warnings that a column's common type may round.
     pub(crate) roundings: Vec<String>,
+    /// The columns that are declared decimals and have floats as their common type, each with its warning.
+    pub(crate) decimal_roundings: Vec<(usize, String)>,
+    /// The texts of the warnings that a column is missing in some files, or has different types.
+    pub(crate) differences: BTreeSet<String>,
+    pub(crate) fields: Vec<FieldChange>,
 }
 
 /// The statistics and diagnostics that inference keeps from the first rows of a text file.

@@ -19,6 +19,7 @@
 pub mod columnar;
 pub mod dataset;
 mod delimiter;
+mod field_changes;
 mod fields;
 mod file;
 mod growing;

@@ -22,7 +22,6 @@ use quipu_calc::table::{
 };
 use quipu_spec::dataset::{PartLocation, directory_of};
 use quipu_spec::job::{ColumnType, Scalar, Spelling, TableColumn, TableFormat};
-use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
@@ -93,7 +92,8 @@ impl PartReader<'_> {
         inferred.warnings.splice(..0, warnings.map(|text| TableWarning { column: None, text }));
         self.remark_on_times(&parts, &mut inferred)?;
         self.warn_of_merged_keys(&parts, &mut inferred)?;
-        self.warn_of_types(&parts, &files, &columns, &mut inferred)?;
+        self.warn_of_types(&parts, &files, &columns, &mut inferred);
+        advisories.extend(self.warn_of_differences(&parts, &mut inferred)?);
         self.warn_of_wide_keys(&parts, &mut inferred, &mut advisories);
         let has_null_key = files.iter().any(|(_, values)| values.contains(&None));
         let has_other_schema =
@@ -219,31 +219,10 @@ impl PartReader<'_> {
     }
 
     /// Warns where the job's result depends on the common type of a column, or on the type of a partition column.
-    fn warn_of_types(
-        &self,
-        parts: &[ReadyPart],
-        files: &[Valued],
-        keys: &[PathColumn],
-        table: &mut Inferred,
-    ) -> Result<(), DatasetError> {
+    fn warn_of_types(&self, parts: &[ReadyPart], files: &[Valued], keys: &[PathColumn], table: &mut Inferred) {
         let (usage, types) = (&self.options.usage, self.options.types_text());
-        table.warn_of_widened_floats(&usage.roles, &usage.comparisons, &types);
+        table.warn_of_widened_floats(usage.name_uses(), &types);
         table.warn_of_unpadded_times(&usage.comparisons, &types);
-        if let (Some(dropped), false) = (&usage.copies_all_but, usage.types_all)
-            && table.schema.format == TableFormat::Parquet
-        {
-            let failure = OnceCell::new();
-            table.confirm_rounding(|name| {
-                let is_rounded = |ready: &ReadyPart| {
-                    self.read_footer(ready, |file| Ok(file.has_long_ints(name))).unwrap_or_else(|error| {
-                        failure.get_or_init(|| error.in_part(&ready.part.name));
-                        true
-                    })
-                };
-                !dropped.iter().any(|own| same_name(own, name)) && parts.iter().take(SEARCHED_FILES_MAX).any(is_rounded)
-            });
-            failure.into_inner().map_or(Ok(()), Err)?;
-        }
         for (index, PathColumn(key)) in keys.iter().enumerate().filter(|(_, key)| key.0.ty == ColumnType::String) {
             let is_declared = given_type(&types, &key.name).is_some()
                 || self.options.file_column.as_ref() == Some(&key.name)
@@ -261,7 +240,6 @@ impl PartReader<'_> {
                 table.warn_of_text_key(key, (&texts, &kept), &usage.roles, &usage.comparisons);
             }
         }
-        Ok(())
     }
 
     /// Returns a warning if a partition column is read as strings because a value does not fit its recorded type, as a

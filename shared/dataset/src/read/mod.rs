@@ -2,6 +2,7 @@
 
 mod copying;
 mod dialect;
+mod differences;
 mod digest;
 mod find;
 mod format;

@@ -4,7 +4,7 @@ use super::dialect::{Dialect, TextEncoding};
 use super::roles::{RoleFinder, keys_as_headers};
 use quipu_calc::formula::{Conjuncts, declare};
 use quipu_calc::table::columnar::same_name;
-use quipu_calc::table::dataset::LiteralComparison;
+use quipu_calc::table::dataset::{LiteralComparison, NameUses};
 use quipu_calc::table::{self, ColumnRole, ColumnRoles, InferRules};
 use quipu_node::config::LimitsConfig;
 use quipu_spec::evaluation::FormulaLimits;
@@ -234,6 +234,15 @@ impl TableUse {
     pub(super) fn parses(&self, column: &TableColumn) -> bool {
         let is_named = |word: &String| same_name(word, &column.variable) || same_name(word, &column.name);
         self.types_all || self.has(ColumnRole::Key, column) || self.words.iter().any(is_named)
+    }
+
+    pub(super) fn name_uses(&self) -> NameUses<'_> {
+        NameUses { words: &self.words, roles: &self.roles, comparisons: &self.comparisons }
+    }
+
+    /// Returns whether a formula names a value inside `column`.
+    pub(super) fn names_field_of(&self, column: &TableColumn) -> bool {
+        self.words.iter().filter_map(|word| word.split_once('.')).any(|(outer, _)| same_name(outer, &column.variable))
     }
 
     /// Returns whether an identifier in the job's formulas refers to the column or JSON key `header`, or to a value

@@ -5,7 +5,7 @@ use super::part::{PartReader, ReadyPart};
 use crate::error::DatasetError;
 use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
 use quipu_calc::table::dataset::{PartOpener, given_type};
-use quipu_calc::table::{Inferred, NOTES_MAX, TableWarning};
+use quipu_calc::table::{ColumnRole, Inferred, NOTES_MAX, TableWarning};
 use quipu_spec::job::TableFormat;
 
 impl PartReader<'_> {
@@ -24,10 +24,12 @@ impl PartReader<'_> {
             if !(is_nested || (self.is_named(column) && given_type(&types, &column.name).is_none())) {
                 continue;
             }
-            let mut texts = Vec::from_iter(time.zone_warning(&(words | &self.options.usage.job_words)));
-            let mut evaluated = words.difference(&self.options.usage.copied_words);
-            let is_cut = time.has_nanoseconds
-                && evaluated.any(|word| same_name(word, variable) || same_name(word, &column.name));
+            let is_evaluated = self.options.usage.evaluates(variable, &column.name);
+            let mut texts = Vec::new();
+            if is_evaluated || is_nested {
+                texts.extend(time.zone_warning(&(words | &self.options.usage.job_words)));
+            }
+            let is_cut = time.has_nanoseconds && is_evaluated;
             let cut = format!("column {variable:?} has nanoseconds, which formulas and keys cut to microseconds");
             if time.has_nanoseconds && is_nested {
                 texts.push(format!("{cut}; to keep them, store it as a column of its own"));
@@ -61,7 +63,8 @@ impl PartReader<'_> {
         let warning = |index: &usize| {
             let column = own.schema.columns.get(*index)?;
             let is_copied = dropped.is_some_and(|dropped| !dropped.iter().any(|own| same_name(own, &column.name)));
-            let is_used = (is_copied || self.is_named(column)) && given_type(&types, &column.name).is_none();
+            let is_read = self.is_named(column) || self.options.usage.has(ColumnRole::Sorted, column);
+            let is_used = (is_copied || is_read) && given_type(&types, &column.name).is_none();
             // The job itself reports an unreadable file.
             (is_used && self.read_footer(ready, |file| file.int96_has_nanoseconds(*index)).ok()?).then(|| {
                 let variable = &column.variable;

@@ -132,7 +132,7 @@ impl ShardFiles {
             types.field(position).data_type(),
             self.schema.columns[column].ty,
         ) {
-            (DataType::Float64, ColumnType::Float | ColumnType::Decimal(_)) => false,
+            (DataType::Float64, ColumnType::Float) => false,
             (DataType::Float64, _) => file.null_floats().contains(&position),
             (stored, _) => stored.is_null(),
         };

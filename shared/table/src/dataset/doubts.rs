@@ -2,6 +2,7 @@
 
 use super::given_type;
 use crate::cell::{MomentKind, is_long_int, parse_float};
+use crate::field_changes::Change;
 use crate::{ColumnRole, ColumnRoles, Inferred, TableWarning, words};
 use quipu_kernel::calendar::parse_timestamp;
 use quipu_spec::job::{ColumnType, Scalar, TableColumn};
@@ -86,13 +87,37 @@ fn listed_operands(text: &str) -> Vec<(Ordering, &str)> {
     list.into_iter().flat_map(|list| list.split(',')).map(|item| (Ordering::Equal, item)).collect()
 }
 
+/// How a job uses the names in its formulas.
+#[derive(Clone, Copy)]
+pub struct NameUses<'a> {
+    /// The identifiers in the formulas.
+    pub words: &'a BTreeSet<String>,
+    /// The roles of the names.
+    pub roles: &'a ColumnRoles,
+    /// The comparisons of names with literals.
+    pub comparisons: &'a [LiteralComparison],
+}
+
+impl NameUses<'_> {
+    /// Returns whether the job needs the widened floats of `column` to equal those of other files: as a key, in a rank, in
+    /// a comparison with a literal such as 0.1, or in a test for equality with another value.
+    fn shows_widening(self, column: &TableColumn) -> bool {
+        let has_rank = self.words.iter().any(|word| same_name(word, "rank") || same_name(word, "dense_rank"));
+        let is_missed = |own: &LiteralComparison| {
+            own.misses_float32() || (own.order.is_eq() && own.literal.parse::<f64>().is_err())
+        };
+        ColumnRole::Key.applies(self.roles, column)
+            || (has_rank && ColumnRole::Sorted.applies(self.roles, column))
+            || self.comparisons.iter().any(|own| own.reads(column) && is_missed(own))
+    }
+}
+
 impl Inferred {
-    /// Warns of each column whose 32-bit floats are widened, if it is a key or is compared with a literal such as 0.1.
-    pub fn warn_of_widened_floats(&mut self, roles: &ColumnRoles, comparisons: &[LiteralComparison], types: &str) {
+    /// Warns of each column whose 32-bit floats are widened, if the job's result shows it.
+    pub fn warn_of_widened_floats(&mut self, uses: NameUses<'_>, types: &str) {
         for (index, file) in &self.stored.widened {
             let column @ TableColumn { name, variable, .. } = &self.schema.columns[*index];
-            let is_missed = comparisons.iter().any(|own| own.reads(column) && own.misses_float32());
-            if (is_missed || ColumnRole::Key.applies(roles, column)) && given_type(types, name).is_none() {
+            if uses.shows_widening(column) && given_type(types, name).is_none() {
                 let text = format!(
                     "column {name:?} is Float32 in {file} and is widened for other files, so its 0.1 is 0.10000000149; \
                      float32({variable}) rounds all values, and --types {variable}=float confirms the widening"
@@ -118,11 +143,47 @@ impl Inferred {
         }
     }
 
-    /// Makes the warning that a column's ints are read as floats apply to any job, if `is_rounded` accepts its header.
+    /// Makes the warning that a column's ints or decimals are read as floats apply to any job, if `is_rounded` accepts its header.
     pub fn confirm_rounding(&mut self, is_rounded: impl Fn(&str) -> bool) {
         for warning in self.warnings.iter_mut().filter(|warning| self.stored.roundings.contains(&warning.text)) {
             warning.column.take_if(|name| is_rounded(name));
         }
+    }
+
+    /// Warns of each column that is read as float before `--types` makes it a decimal, if `is_rounded` accepts it.
+    pub fn warn_of_rounded_decimals(&mut self, is_rounded: impl Fn(&TableColumn) -> bool) {
+        let rounded =
+            self.stored.decimal_roundings.iter().filter(|(index, _)| is_rounded(&self.schema.columns[*index]));
+        self.warnings.extend(rounded.map(|(_, text)| TableWarning { column: None, text: text.clone() }));
+    }
+
+    /// Makes the warnings that a column differs between the files apply to any job, if `is_used` accepts the column.
+    pub fn confirm_differences(&mut self, is_used: impl Fn(&TableColumn) -> bool) {
+        let used = self.schema.columns.iter().filter(|column| is_used(column)).map(|column| &column.name);
+        let used = BTreeSet::from_iter(used);
+        for warning in self.warnings.iter_mut().filter(|warning| self.stored.differences.contains(&warning.text)) {
+            warning.column.take_if(|name| used.contains(name));
+        }
+    }
+
+    /// Warns of each nested field whose conversion may change the job's result. `is_used_whole` decides whether the job
+    /// uses all of a column. Returns the advisories about named fields that some file lacks.
+    pub fn warn_of_fields(&mut self, uses: NameUses<'_>, is_used_whole: impl Fn(&TableColumn) -> bool) -> Vec<String> {
+        let mut advisories = Vec::new();
+        for field in &self.stored.fields {
+            let column = &self.schema.columns[field.column];
+            let mut naming = uses.words.iter().filter(|word| field.is_named_by(word, column));
+            let applies = match field.change {
+                Change::Missing => {
+                    advisories.extend(naming.next().map(|_| field.warning(column)));
+                    false
+                }
+                Change::Converted => naming.next().is_some() || is_used_whole(column),
+                Change::Widened => naming.any(|word| uses.shows_widening(&TableColumn::new(word, word, column.ty))),
+            };
+            self.warnings.extend(applies.then(|| TableWarning { column: None, text: field.warning(column) }));
+        }
+        advisories
     }
 
     /// Warns if the `texts` of a partition column of strings are all numbers or timestamps, and the job orders or

@@ -23,7 +23,7 @@ mod union;
 mod written;
 
 pub use crate::infer::declare_type;
-pub use doubts::LiteralComparison;
+pub use doubts::{LiteralComparison, NameUses};
 pub use index::{DatasetIndex, JoinedPart};
 pub use quipu_columnar::may_append;
 pub use quipu_table_base::names::given_type;

@@ -2,6 +2,7 @@
 
 use super::schema::{PathColumn, numbered};
 use crate::cell::MomentKind;
+use crate::field_changes::{FieldChange, FieldComparison};
 use crate::infer::{StoredFacts, unite_spellings};
 use crate::{Inferred, NOTES_MAX, TableError, TableWarning, arrow_schema, check_schema, names};
 use arrow_schema::{DataType, Field, TimeUnit};
@@ -47,6 +48,10 @@ struct United<'p> {
     conflict: Option<String>,
     /// The warning message if conversion to the files' common type may change values.
     caveat: Option<String>,
+    /// Like `caveat`, if `--types` makes the common floats decimals.
+    decimal_caveat: Option<String>,
+    /// Whether some file has floats in the column, apart from nulls.
+    has_floats: bool,
     /// The first file that stores the column as 32-bit floats.
     float32_in: Option<&'p str>,
     /// Whether every file that has values in the column has ints.
@@ -66,6 +71,8 @@ impl<'p> United<'p> {
             parts: 0,
             conflict: None,
             caveat: None,
+            decimal_caveat: None,
+            has_floats: column.ty == ColumnType::Float,
             float32_in,
             has_only_ints: column.ty == ColumnType::Int,
         }
@@ -75,16 +82,16 @@ impl<'p> United<'p> {
         self.stored.as_ref().is_some_and(|field| *field.data_type() == DataType::Float64)
     }
 
-    fn is_declared_int(&self, types: &str) -> bool {
-        names::given_type(types, self.name) == Some(ColumnType::Int)
+    fn is_declared_exact(&self, types: &str) -> bool {
+        matches!(names::given_type(types, self.name), Some(ColumnType::Int | ColumnType::Decimal(_)))
     }
 
     /// Returns whether this column overrules the type `other` of a file that has no value in it. It does if they
-    /// conflict, or if floats would keep it from being read as the ints that `types` declares.
+    /// conflict, or if floats would keep it from being read as the ints or decimals that `types` declares.
     fn overrules(&self, other: &Field, types: &str) -> bool {
         let Some(own) = &self.stored else { return false };
         conflict_in(&common_field(own, other, &|_, _| String::new())).is_some()
-            || (other.data_type().is_floating() && self.is_declared_int(types))
+            || (other.data_type().is_floating() && self.is_declared_exact(types))
     }
 
     fn join(&mut self, other: Self, types: &str) {
@@ -97,14 +104,20 @@ impl<'p> United<'p> {
         };
         self.float32_in = self.float32_in.or(other.float32_in);
         self.has_only_ints &= other.has_only_ints;
+        self.has_floats |= other.has_floats;
         let (name, given) = (self.name, names::given_type(types, self.name));
         let differ = |verb: &str, one: &dyn ToString, two: &dyn ToString| {
             format!("column {name:?} {verb} {} in {first} and {} in {second}", one.to_string(), two.to_string())
         };
         if let (Some(one), Some(two)) = (&mut self.stored, &other.stored) {
-            if let (None, Some((effect, ty))) = (given, caveat(one.data_type(), two.data_type())) {
-                let cause = differ("is", one.data_type(), two.data_type());
-                self.caveat.get_or_insert(format!("{cause}, so {effect}; --types {name}={ty} confirms that"));
+            if let Some((effect, ty)) = caveat(one.data_type(), two.data_type()) {
+                let cause = format!("{}, so {effect}", differ("is", one.data_type(), two.data_type()));
+                if given.is_none() {
+                    self.caveat.get_or_insert(format!("{cause}; --types {name}={ty} confirms that"));
+                } else if matches!(given, Some(ColumnType::Decimal(_))) {
+                    let remedy = "--types converts only these floats, so write all files with one type";
+                    self.decimal_caveat.get_or_insert(format!("{cause}; {remedy}"));
+                }
             }
             let verb = if one.data_type().is_nested() && two.data_type().is_nested() { "holds" } else { "is" };
             let remedy = "write both files with one type, or keep the column out of formulas and output (--select)";
@@ -208,7 +221,7 @@ fn united_columns<'p>(
 ) -> Result<Vec<United<'p>>, TableError> {
     let all = joined_columns(parts, spellings, types, &|_, _| false)?;
     let is_mixed = |column: &United<'_>| {
-        (column.ty == ColumnType::Float && column.is_declared_int(types))
+        (column.ty == ColumnType::Float && column.is_declared_exact(types))
             || column.stored.as_ref().and_then(conflict_in).is_some()
     };
     if !all.iter().any(is_mixed) {
@@ -247,19 +260,46 @@ fn joined_columns<'p>(
             let moments = part.moments.get(position).copied().flatten();
             let column = United::new(&part.schema.columns[position], key.0, typed_by, stored);
             let has_only_ints = column.has_only_ints || lacks_values;
-            let column = United { moments, parts: with_rows, has_only_ints, ..column };
+            let has_floats = column.has_floats && !lacks_values;
+            let column = United { moments, parts: with_rows, has_only_ints, has_floats, ..column };
             match columns.get_mut(united) {
                 Some(known) => known.join(column, types),
                 None => columns.push(column),
             }
         }
     }
-    for column in columns.iter_mut().filter(|column| column.ty == ColumnType::Float && column.has_only_ints) {
+    for column in columns.iter_mut().filter(|column| column.is_double() && !column.has_floats) {
+        let (name, ty) = (column.name, if column.has_only_ints { "int" } else { "decimal" });
+        if !column.has_only_ints && names::given_type(types, name).is_none() {
+            column.caveat.get_or_insert(format!(
+                "column {name:?} is decimal in some files and Float64 in others, so it is read as float; --types \
+                 {name}=float confirms that"
+            ));
+        }
         if let Some(caveat) = &mut column.caveat {
-            caveat.push_str(&format!(", and {}=int keeps the ints, because the floats are all null", column.name));
+            caveat.push_str(&format!(", and {name}={ty} keeps the {ty}s, because the floats are all null"));
         }
     }
     Ok(columns)
+}
+
+/// Returns the nested fields that some file lacks, or stores in a type whose conversion may change values.
+fn changed_fields(parts: &[NamedPart<'_>], united: &[United<'_>], spellings: &Spellings<'_>) -> Vec<FieldChange> {
+    let nested = united.iter().zip(0..).filter_map(|(own, column)| {
+        let common = own.stored.as_ref().filter(|field| field.data_type().is_nested())?;
+        Some((own.name, (column, common.data_type())))
+    });
+    let (nested, mut found) = (HashMap::<_, _>::from_iter(nested), Vec::new());
+    let filled = alike(parts).filter_map(|run| run.iter().find(|(_, part)| part.rows_seen > 0));
+    for (file, part) in filled.take_while(|_| !nested.is_empty()) {
+        let Ok(Some(types)) = arrow_schema(&part.schema) else { continue };
+        for (name, field) in names_of(part).zip(types.fields()) {
+            if let Some(&(column, common)) = nested.get(spellings.resolve(name)) {
+                FieldComparison { column, file, found: &mut found }.compare(field.data_type(), common, &[]);
+            }
+        }
+    }
+    found
 }
 
 /// Returns the inference notes of all parts, without duplicates.
@@ -269,18 +309,23 @@ fn united_notes(parts: &[NamedPart<'_>]) -> Vec<String> {
     notes.filter(|(_, note)| seen.insert(*note)).map(|(name, note)| format!("{name}: {note}")).take(NOTES_MAX).collect()
 }
 
-/// Returns the warnings of all parts, and those about columns that some files lack or store in another type.
-fn united_warnings<'p>(
+/// Returns the warnings of all parts.
+fn own_warnings<'p>(parts: &[NamedPart<'p>], spellings: &Spellings<'p>) -> BTreeSet<TableWarning> {
+    let resolved = |warning: &'p TableWarning| TableWarning {
+        column: warning.column.as_deref().map(|name| spellings.resolve(name).to_owned()),
+        text: warning.text.clone(),
+    };
+    parts.iter().flat_map(|(_, part)| &part.warnings).map(resolved).collect()
+}
+
+/// Returns the warnings about columns that some files lack or store in another type.
+fn difference_warnings<'p>(
     parts: &[NamedPart<'p>],
     columns: (&[United<'p>], &[TableColumn]),
     spellings: &Spellings<'p>,
     replaced_nulls: &[String],
-) -> Vec<TableWarning> {
+) -> BTreeSet<TableWarning> {
     let mut warnings = BTreeSet::new();
-    for warning in parts.iter().flat_map(|(_, part)| &part.warnings) {
-        let column = warning.column.as_deref().map(|name| spellings.resolve(name).to_owned());
-        warnings.insert(TableWarning { column, text: warning.text.clone() });
-    }
     let with_rows: Vec<_> = parts.iter().filter(|(_, part)| part.rows_seen > 0).collect();
     // For each column, find the first file that lacks it, and record that file in `lacking`. `unseen` holds the columns
     // for which no such file has been found yet.
@@ -305,7 +350,7 @@ fn united_warnings<'p>(
         let texts = missing.into_iter().chain(united.caveat.clone());
         warnings.extend(texts.map(|text| TableWarning { column: Some(name.clone()), text }));
     }
-    warnings.into_iter().collect()
+    warnings
 }
 
 /// Merges the schemas of the named `parts` into the schema of their dataset, and applies `--types`. Partition columns
@@ -351,7 +396,9 @@ fn unite_types(
     let mut notes = united_notes(parts);
     for (merged, column) in united.iter().zip(&columns) {
         match merged.conflict.as_deref().or_else(|| conflict_in(merged.stored.as_ref()?)) {
-            Some(conflict) if is_read(column) => return Err(TableError::Parts(conflict.to_owned())),
+            Some(conflict) if is_read(column) || names::given_type(types, &column.name).is_some() => {
+                return Err(TableError::Parts(conflict.to_owned()));
+            }
             Some(conflict) if notes.len() < NOTES_MAX => notes.push(conflict.to_owned()),
             _ => {}
         }
@@ -359,11 +406,17 @@ fn unite_types(
     let stored = || united.iter().filter_map(|column| column.stored.clone()).collect::<Vec<_>>();
     let part_types = || Vec::from_iter(alike(parts).filter_map(|run| arrow_schema(&run[0].1.schema).ok()?));
     let arrow = format.is_columnar().then(|| encode_types(&united_types(&part_types(), stored())));
-    let warnings = united_warnings(parts, (&united[..file_columns], &columns), &spellings, replaced_nulls);
-    let mut facts = StoredFacts::default();
+    let mut warnings = difference_warnings(parts, (&united[..file_columns], &columns), &spellings, replaced_nulls);
+    let mut facts = StoredFacts {
+        differences: warnings.iter().map(|warning| warning.text.clone()).collect(),
+        fields: changed_fields(parts, &united[..file_columns], &spellings),
+        ..StoredFacts::default()
+    };
+    warnings.extend(own_warnings(parts, &spellings));
     for (index, column) in united.iter().enumerate().filter(|(_, column)| column.is_double()) {
         facts.widened.extend(column.float32_in.map(|file| (index, file.to_owned())));
         facts.roundings.extend(column.caveat.clone());
+        facts.decimal_roundings.extend(column.decimal_caveat.clone().map(|text| (index, text)));
     }
     let mut inferred = Inferred {
         schema: TableSchema { format, delimiter, columns, arrow },
@@ -371,7 +424,7 @@ fn unite_types(
         is_whole: parts.iter().all(|(_, part)| part.is_whole),
         empty: (0..file_columns).filter(|position| united[*position].typed_by.is_none()).collect(),
         notes,
-        warnings,
+        warnings: warnings.into_iter().collect(),
         moments: Vec::new(),
         sample: Default::default(),
         stored: facts,

@@ -239,6 +239,20 @@ def drift() -> None:
         write(f"drift/units/p={p}/a.parquet", {"x": pa.array([count], pa.duration(unit))})
 
 
+def differing_types() -> None:
+    options = {"store_schema": False, "compression": "none"}
+    exact = pa.struct({"i": pa.int64(), "f": pa.float32(), "same": pa.int64(), "only": pa.int64()})
+    first = {"s": pa.array([(2**53 + 1, 0.1, 1, 5)], exact), "l": [[2**53 + 1]], "own": [{"v": 1}]}
+    write("drift/nested/a.parquet", first, **options)
+    write("drift/nested/b.parquet", {"s": [{"i": 0.5, "f": 0.1, "same": 2, "Only": 6}], "l": [[0.5]]}, **options)
+    long = [Decimal("-100000000000000.01"), Decimal("0.02")]
+    cents = [Decimal("0.10"), Decimal("0.20")]
+    numbers = {"big": [2**53 + 1, 1], "small": [1, 2], "long": long, "cents": cents, "day": [date(2020, 1, 1)] * 2}
+    write("drift/numbers/a.parquet", numbers, **options)
+    floats = {"big": [0.5], "small": [0.5], "long": [0.5], "cents": pa.nulls(1, pa.float64())}
+    write("drift/numbers/b.parquet", floats | {"day": [datetime(2020, 1, 1, 12, tzinfo=UTC)]}, **options)
+
+
 def units() -> None:
     waits = {"secs": pa.array([5, 1], pa.duration("s")), "Wait Ms": pa.array([1000, 1500], pa.duration("ms"))}
     write("mixed-units/rows.parquet", waits | {"t": pa.array([time(9), time(17)], pa.time64("ns"))})
@@ -272,6 +286,7 @@ if __name__ == "__main__":
     for step in (times, checksums, old_writers, big_endian, pairs, float32, encodings, copies, logical_types, metadata):
         step()
     drift()
+    differing_types()
     wide_keys()
     nested_zeros()
     units()
