@@ -8,6 +8,7 @@ use crate::{OpenTable, PlanError, TableOpener};
 use quipu_api::workbook::EmptyColumns;
 use quipu_calc::formula::Conjuncts;
 use quipu_calc::program::JobProgram;
+use quipu_calc::table::similar_column;
 use quipu_calc::totals::{has_earlier_pass, with_placeholders};
 use quipu_calc::windows::reads_row_number;
 use quipu_dataset::{DatasetVersion, TableUse, copied_group_rows, sink_advisories};
@@ -64,11 +65,14 @@ impl TableOpener {
         let mut lookups = self.open_lookups(spec, &sources.lookups, input)?;
         if let Some(input) = input {
             let usage = || self.table_use(spec, sources, &lookups, hints);
+            let suits = |table: &OpenTable| {
+                has_partition_columns(spec, hints, &table.schema) && self.compiles(spec, sources, table, &lookups)
+            };
             let mut opened = self.open(input, usage())?;
             if opened.has_other_schema
-                && !self.compiles(spec, sources, &opened, &lookups)
+                && !suits(&opened)
                 && let Ok(other) = self.open(input, TableUse { wants_other_schema: true, ..usage() })
-                && self.compiles(spec, sources, &other, &lookups)
+                && suits(&other)
             {
                 opened = other;
             }
@@ -113,8 +117,7 @@ impl TableOpener {
     }
 
     fn table_use(&self, spec: &JobSpec, sources: &JobSources, lookups: &OpenLookups, hints: &ResolveHints) -> TableUse {
-        let partitions = spec.sink.as_ref().map_or(&hints.partition_by, |sink| &sink.partition_by);
-        let mut usage = TableUse::for_partitioned(spec, partitions, &self.limits);
+        let mut usage = TableUse::for_partitioned(spec, partitions_of(spec, hints), &self.limits);
         usage.replaced_nulls = sources.null_as.iter().map(|(name, _)| name.clone()).collect();
         keep_text_keys(&mut usage, spec, lookups);
         let JobKind::Map { formula, name, condition, .. } = &spec.kind else { return usage };
@@ -162,6 +165,21 @@ pub(crate) fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) ->
         }
     }
     Ok(())
+}
+
+fn partitions_of<'a>(spec: &'a JobSpec, hints: &'a ResolveHints) -> &'a [String] {
+    spec.sink.as_ref().map_or(&hints.partition_by, |sink| &sink.partition_by)
+}
+
+/// Returns false if the output is partitioned by a column that it would copy from the table, and `schema` lacks it.
+fn has_partition_columns(spec: &JobSpec, hints: &ResolveHints, schema: &TableSchema) -> bool {
+    let exists = |name: &str| {
+        let is_formula = matches!(&spec.kind, JobKind::Map { name: own, .. } if own == name);
+        is_formula || spec.set.contains_key(name) || similar_column(schema, name).is_some()
+    };
+    spec.reduces()
+        || !spec.select.is_empty()
+        || partitions_of(spec, hints).iter().all(|name| exists(spec.old_name(name)))
 }
 
 /// Adds the replacement values in `null_as` to the job's bindings. A binding with the name of a column replaces that

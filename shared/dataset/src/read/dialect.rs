@@ -652,6 +652,7 @@ mod tests {
         assert_eq!(lines("[]").as_deref(), Ok("\n"));
         let array = " [ {\"a\": [1, {\"b\": \"],\\\" }\"}]},\n{\"a\" : 2} , 3 ]\n";
         assert_eq!(lines(array).as_deref(), Ok("{\"a\":[1,{\"b\":\"],\\\" }\"}]}\n{\"a\":2}\n3\n"));
+        assert_eq!(lines("[{\"a\": 1 \n2} {\"a\": 3}]").as_deref(), Ok("{\"a\":1 2}\n{\"a\":3}\n"));
         assert!(lines("[{\"a\":1}").unwrap_err().contains("cut off"));
         assert!(lines("[{\"a\":1}] {}").unwrap_err().contains("data after the end"));
         assert!(!is_json_array(b"[1,2]\n") && !is_json_array(b"{}\n"));

@@ -92,10 +92,11 @@ impl JsonRows {
             Self::Below { .. } => (2, "object"),
         };
         let (mut walker, mut is_in_rows, mut is_found) = (Walker::default(), rows_depth == 0, false);
-        let mut keys_with_rows = Vec::new();
+        let (mut keys_with_rows, mut last) = (Vec::new(), Token::Blank);
         for byte in source.bytes() {
             let (byte, before, was_over) = (byte?, walker.depth, walker.is_over);
-            let token = walker.step(byte);
+            let (previous, token) = (walker.previous, walker.step(byte));
+            let follows_blank = std::mem::replace(&mut last, token) == Token::Blank;
             if walker.begins_rows && keys_with_rows.len() < KEYS_LISTED_MAX {
                 keys_with_rows.push(walker.key());
             }
@@ -115,6 +116,12 @@ impl JsonRows {
                     out.write_all(b"\n")?;
                 }
                 Token::Close if walker.depth == 0 => out.write_all(&[byte, b'\n'])?,
+                // Without its comma, an element is still a row of its own.
+                Token::Open if before == rows_depth && rows_depth > 0 && previous == b'}' => {
+                    out.write_all(&[b'\n', byte])?;
+                }
+                // Keep a blank within a value, so that `1 2` remains an error.
+                Token::Other if follows_blank && !b"[{,:".contains(&previous) => out.write_all(&[b' ', byte])?,
                 _ => out.write_all(&[byte])?,
             }
         }

@@ -266,14 +266,18 @@ fn write(text: &str) -> Result<(), Failure> {
 /// Applies `change` to all selected jobs. If the change is refused for one job, the other jobs are still changed.
 async fn change(session: &Session, args: &SelectArgs, change: JobChange, done: &str) -> Result<(), Failure> {
     let selectors = select::numbered(session, &args.jobs, &args.filter).await?;
-    let several = !matches!(selectors[..], [Selector::One(_)]);
+    let only = if let [Selector::One(job)] = selectors[..] { Some(JobId(job)) } else { None };
+    let several = only.is_none();
     let (mut all, mut worst) = (ChangedJobs::default(), None);
     for selectors in selectors.chunks(REQUEST_SELECTORS_MAX) {
         let selection = args.filter.selection(selectors)?;
+        // Cancelling a job that writes a dataset waits for its storage.
+        let warnings = async { Some(warn_while_blocked(session, only?).await) };
         let changed = tokio::select! {
             biased;
             () = session.signals.first() => return Err(runner::interrupted()),
             changed = session.service.change_jobs(selection, change) => changed?,
+            Some(never) = warnings => match never {},
         };
         all.selected += changed.selected;
         all.changed += changed.changed;
