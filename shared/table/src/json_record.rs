@@ -5,6 +5,7 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt;
 use std::ops::Range;
+use std::str::Utf8Chunk;
 
 /// Maximum number of characters kept from a JSON parser's error message, because the message may quote the input.
 const REASON_CHARS_MAX: usize = 200;
@@ -123,12 +124,17 @@ impl<'a> MaskedJson<'a> {
     }
 }
 
+/// Like [`MaskedJson::new`], but faster for JSON that has no such word.
+fn masked_words(json: &[u8]) -> Option<MaskedJson<'_>> {
+    let has_word =
+        memchr::memchr2_iter(b'N', b'I', json).any(|at| matches!(json.get(at..at + 3), Some(b"NaN" | b"Inf")));
+    has_word.then(|| MaskedJson::new(json)).flatten()
+}
+
 /// Replaces each bare `NaN`, `Infinity` and `-Infinity`, which standard JSON lacks, by the string that stands for the same
 /// float in computed columns. Rows that are copied from JSON input may have them.
 pub fn standard_json(json: &[u8]) -> Cow<'_, [u8]> {
-    let has_word =
-        memchr::memchr2_iter(b'N', b'I', json).any(|at| matches!(json.get(at..at + 3), Some(b"NaN" | b"Inf")));
-    let Some(masked) = has_word.then(|| MaskedJson::new(json)).flatten() else { return Cow::Borrowed(json) };
+    let Some(masked) = masked_words(json) else { return Cow::Borrowed(json) };
     let mut out = Vec::with_capacity(json.len());
     for (at, byte) in json.iter().enumerate() {
         if masked.bytes[at] == *byte {
@@ -199,9 +205,42 @@ impl<'a, S: KeySink<'a>> Visitor<'a> for KeySeed<'_, S> {
     }
 }
 
-/// Calls `visit` with the key and the value's text of each member. Returns false if the record is not an object.
+/// Calls `visit` once with the key and the value's bytes of each member. The values need not be UTF-8. Returns false if the
+/// record is not an object.
+pub(super) fn each_raw_member<'a>(record: &'a [u8], visit: &mut dyn FnMut(&str, &'a [u8])) -> bool {
+    let mut text = masked_words(record).map_or(Cow::Borrowed(record), |masked| Cow::Owned(masked.bytes));
+    if str::from_utf8(record).is_err() {
+        // A key with such a byte is still an error.
+        if scan_strictly(&text, &mut NoValues).is_err() {
+            return false;
+        }
+        let mask = |chunk: Utf8Chunk<'_>| [chunk.valid().as_bytes(), &b"???"[..chunk.invalid().len()]].concat();
+        text = Cow::Owned(text.utf8_chunks().flat_map(mask).collect());
+    }
+    let mut visit = |key: &str, value: &str| {
+        let start = value.as_ptr().addr() - text.as_ptr().addr();
+        visit(key, &record[start..start + value.len()]);
+    };
+    scan_strictly(&text, &mut Members { key: String::new(), visit: &mut visit }).is_ok()
+}
+
+/// Like [`each_raw_member`], but passes over the values that are not UTF-8.
 pub(super) fn each_member<'a>(record: &'a [u8], visit: &mut dyn FnMut(&str, &'a str)) -> bool {
-    scan_object(record, &mut Members { key: String::new(), visit }).is_ok()
+    each_raw_member(record, &mut |key, value| {
+        if let Ok(value) = str::from_utf8(value) {
+            visit(key, value);
+        }
+    })
+}
+
+struct NoValues;
+
+impl KeySink<'_> for NoValues {
+    fn key(&mut self, _key: &str) -> Option<usize> {
+        None
+    }
+
+    fn value(&mut self, _slot: usize, _json: &str) {}
 }
 
 struct Members<'t, 'a> {

@@ -7,8 +7,8 @@ mod json_scan;
 pub(super) use cells::{is_valid_cell, scalar_of};
 
 use super::csv_record::FieldBatch;
-use super::{CsvCursor, Field, RECORD_BYTES_MAX, TableError, check_delimiter, shorten};
-use cells::{Faults, RowFault, WantedColumn, set_json};
+use super::{CsvCursor, Field, RECORD_BYTES_MAX, TableError, check_delimiter};
+use cells::{Faults, RowFault, WantedColumn, set_json, text_fault};
 use json::{JsonLineParser, plain_cells};
 use quipu_columnar::format_name;
 use quipu_spec::BLOCK_ROWS;
@@ -127,6 +127,15 @@ impl<'a> TableReader<'a> {
     /// lose that key.
     pub fn refusing_new_keys(self) -> Self {
         self.for_output(RowFormat::Csv, &[])
+    }
+
+    /// Makes the reader fail each row whose JSON object has invalid UTF-8 in one of the columns `names`.
+    pub fn writing<'n>(mut self, names: impl Iterator<Item = &'n str>) -> Self {
+        if let RowCursor::Ndjson(json) = &mut self.row_cursor {
+            let with_outer = |name: &'n str| name.match_indices('.').map(|(dot, _)| &name[..dot]).chain([name]);
+            json.keys.written = names.flat_map(with_outer).map(str::to_owned).collect();
+        }
+        self
     }
 
     /// Marks the block columns at `slots` as only copied to the output, and not read by any formula. Their strings may
@@ -262,14 +271,6 @@ fn csv_fault(record: &super::csv_record::CsvRecord, columns: usize) -> Option<Ro
         return None;
     };
     Some(RowFault { code, message })
-}
-
-/// Returns a fault if the record is not UTF-8.
-fn text_fault(record: &[u8]) -> Option<RowFault> {
-    let valid = std::str::from_utf8(record).err()?.valid_up_to();
-    let message =
-        format!("it holds {}, which is not UTF-8; set the encoding with --encoding", shorten(&record[valid..]));
-    Some(RowFault { code: Code::InvalidUtf8, message })
 }
 
 #[cfg(test)]

@@ -5,8 +5,9 @@ use super::nulls::NullValue;
 use super::output::ShardText;
 use super::run::Rows;
 use crate::error::{RunError, StepError};
+use crate::row_number::ROW_NUMBER;
 use quipu_spec::block::{Block, Values};
-use quipu_spec::job::TableSchema;
+use quipu_spec::job::{RowFormat, TableSchema};
 use quipu_table::TableReader;
 use quipu_table::dataset::ScannedBlocks;
 use quipu_table::render::{MapRenderer, ReplacedCells};
@@ -42,7 +43,21 @@ impl JobProgram {
             return self.shard_reader(schema, bytes, first_row);
         }
         let reader = self.text_reader(schema, bytes, first_row)?;
-        Ok(if self.reducers.is_none() { reader.refusing_new_keys() } else { reader })
+        Ok(if self.needs_all_keys() { reader.refusing_new_keys() } else { reader })
+    }
+
+    /// Returns whether the output would lose a JSON key that is not in the schema.
+    fn needs_all_keys(&self) -> bool {
+        let spec = &*self.spec;
+        let is_edited = !self.layout.keeps_inputs();
+        match (spec.select.first(), spec.cell_format()) {
+            // The arguments of `unique` select the columns that it compares, which may be all.
+            (Some(first), format) => first == ROW_NUMBER && format == RowFormat::Arrow && self.reducers.is_none(),
+            (None, _) if spec.unique.as_ref().is_some_and(Vec::is_empty) => true,
+            (None, _) if spec.reduces() => false,
+            (None, RowFormat::Plain) => is_edited && !(spec.drop.is_empty() && spec.rename.is_empty()),
+            (None, format) => is_edited || format != RowFormat::Ndjson,
+        }
     }
 
     /// Like [`Self::block_reader`], for a shard that has all its text in memory.
@@ -56,12 +71,14 @@ impl JobProgram {
         // Check input keys for clashes with computed column names only if all inputs are written. If columns are
         // selected, the other input keys are not written and cannot clash.
         let names = if self.layout.keeps_inputs() { self.layout.names() } else { &[] };
-        let reader = if !spec.reduces() { reader.for_output(spec.cell_format(), names) } else { reader };
-        // Without `select`, the options `drop`, `rename` and `unique` without keys refer to all input columns. In
-        // that case, reject JSON keys that are not in the schema.
-        let is_edited = !(self.layout.keeps_inputs() || (spec.drop.is_empty() && spec.rename.is_empty()));
-        let means_all = spec.select.is_empty() && (is_edited || spec.unique.as_ref().is_some_and(Vec::is_empty));
-        Ok(if means_all { reader.refusing_new_keys() } else { reader })
+        let format = spec.cell_format();
+        let reader =
+            if !spec.reduces() && format == RowFormat::Ndjson { reader.for_output(format, names) } else { reader };
+        // Otherwise the output has whole records, or only computed columns.
+        let copies_cells = self.renders_records() && (format == RowFormat::Csv || !self.layout.keeps_inputs());
+        let written = self.layout.inputs().filter_map(|input| schema.columns.get(input));
+        let reader = if copies_cells { reader.writing(written.map(|column| column.name.as_str())) } else { reader };
+        Ok(if self.needs_all_keys() { reader.refusing_new_keys() } else { reader })
     }
 }
 

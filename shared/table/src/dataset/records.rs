@@ -3,7 +3,7 @@
 use super::schema::positions_in_part;
 use super::slices::PartSlice;
 use crate::infer::csv_headers;
-use crate::json_record::each_member;
+use crate::json_record::each_raw_member;
 use crate::read::scalar_of;
 use crate::render::{end_csv_record, write_csv_field, write_json};
 use crate::{BOM, CsvCursor, JsonCursor, TableError};
@@ -146,10 +146,10 @@ impl<'p> RecordWriter<'p> {
         let start = out.len();
         let may_have = |column: &&TableColumn| memchr::memmem::find(inner, column.name.as_bytes()).is_some();
         if self.constants.iter().any(may_have) {
-            let is_object = each_member(record, &mut |key, value| {
+            let is_object = each_raw_member(record, &mut |key, value| {
                 if self.constants.iter().all(|column| column.name != key) {
                     write_key(out, key);
-                    out.extend_from_slice(value.as_bytes());
+                    out.extend_from_slice(value);
                 }
             });
             if !is_object {
@@ -179,9 +179,9 @@ pub fn respelled_keys<'s>(dataset: &'s TableSchema, own: &'s TableSchema) -> Has
 /// unchanged, and its row fails when it is read.
 pub fn respell_keys(line: &[u8], keys: &HashMap<&str, &str>, out: &mut Vec<u8>) {
     let start = out.len();
-    let is_object = each_member(line.strip_prefix(BOM).unwrap_or(line), &mut |key, value| {
+    let is_object = each_raw_member(line.strip_prefix(BOM).unwrap_or(line), &mut |key, value| {
         write_key(out, keys.get(key).copied().unwrap_or(key));
-        out.extend_from_slice(value.as_bytes());
+        out.extend_from_slice(value);
     });
     if is_object && out.len() > start {
         out[start] = b'{';

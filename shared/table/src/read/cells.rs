@@ -200,3 +200,10 @@ fn cell_fault(column: &TableColumn, cell: &[u8]) -> RowFault {
     );
     RowFault { code: Code::CellType, message }
 }
+
+/// Returns a fault if the text is not UTF-8.
+pub(super) fn text_fault(text: &[u8]) -> Option<RowFault> {
+    let valid = std::str::from_utf8(text).err()?.valid_up_to();
+    let message = format!("it holds {}, which is not UTF-8; set the encoding with --encoding", shorten(&text[valid..]));
+    Some(RowFault { code: Code::InvalidUtf8, message })
+}

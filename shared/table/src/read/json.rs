@@ -1,8 +1,9 @@
 //! Splits JSON lines into the values of the wanted columns.
 
-use super::cells::{Faults, RowFault, WantedColumn};
+use super::cells::{Faults, RowFault, WantedColumn, text_fault};
 use super::json_scan::{KeyUse, ObjectScanner};
 use crate::csv_record::FieldBatch;
+use crate::json_record::each_raw_member;
 use crate::{Field, JsonCursor, KeySink, NestedNames, scan_object, shorten};
 use quipu_spec::error::Code;
 use quipu_spec::job::TableSchema;
@@ -48,10 +49,9 @@ impl<'a> JsonLineParser<'a> {
             false
         } else if record.is_ascii() {
             true
-        } else if self.keys.nested.is_empty() {
+        } else if self.keys.nested.is_empty() && self.keys.written.is_empty() {
             self.scanner.values.iter().all(|value| is_utf8(value.raw(self.bytes)))
         } else {
-            // The general search for nested values ends at any value that is not UTF-8.
             is_utf8(record)
         }
     }
@@ -80,6 +80,8 @@ pub(super) struct Keys<'a> {
     nested: NestedNames,
     pub(super) refuse_new: bool,
     pub(super) output_names: HashSet<String>,
+    /// The keys whose values the output copies as text, whole or in part.
+    pub(super) written: HashSet<String>,
     /// The first key of the current record that the output cannot represent.
     refused: Option<(Code, String)>,
 }
@@ -98,6 +100,7 @@ impl<'a> Keys<'a> {
             values: vec![None; wanted.len()],
             refuse_new: false,
             output_names: HashSet::new(),
+            written: HashSet::new(),
             refused: None,
         }
     }
@@ -125,16 +128,29 @@ impl<'a> Keys<'a> {
             return Some(RowFault { code: Code::BadRecord, message: format!("it is not a JSON object: {reason}") });
         }
         self.nested.fill(record, &mut self.values);
-        let (code, key) = self.refused.take()?;
+        let Some((code, key)) = self.refused.take() else { return self.text_fault(record) };
         let message = if code == Code::NameTaken {
             format!("it has a key {} already; choose another name for the result with --as", shorten(key.as_bytes()))
         } else {
             format!(
-                "its key {} is new, and the output has its columns fixed; write JSON-lines, or declare it: --types NAME=TYPE",
+                "its key {} is new, and this job needs all columns in advance; declare it with --types NAME=TYPE",
                 shorten(key.as_bytes())
             )
         };
         Some(RowFault { code, message })
+    }
+
+    /// Returns a fault if a value is not UTF-8, and is written or holds a wanted value.
+    fn text_fault(&self, record: &[u8]) -> Option<RowFault> {
+        let mut fault = None;
+        if str::from_utf8(record).is_err() {
+            each_raw_member(record, &mut |key, value| {
+                if fault.is_none() && (self.written.contains(key) || self.nested.outer_number(key).is_some()) {
+                    fault = text_fault(value);
+                }
+            });
+        }
+        fault
     }
 }
 

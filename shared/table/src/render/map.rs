@@ -9,6 +9,7 @@ use super::{
     Cell, OutputCell, OutputLayout, RowText, end_csv_record, json_escape_bytes, write_csv_text, write_json_text,
 };
 use crate::cell::{parse_flag, trim};
+use crate::json_record::each_member;
 use crate::spelling;
 use crate::{CsvCursor, Field, KeySink, NestedNames, scan_object, standard_json};
 use quipu_spec::block::{Block, Values};
@@ -317,7 +318,15 @@ impl MapRenderer {
     /// Returns the JSON text of each column's value; all `None` if the record is not an object.
     fn json_values<'r>(&self, record: &'r [u8], fault: Option<Code>) -> Vec<Option<&'r str>> {
         let mut row = Row { by_key: &self.by_key, values: vec![None; self.schema.columns.len()] };
-        if fault == Some(Code::BadRecord) || scan_object(record, &mut row).is_err() {
+        // The first scan fails on any value that is not UTF-8, also on one that the output omits.
+        let is_object = fault != Some(Code::BadRecord)
+            && (scan_object(record, &mut row).is_ok()
+                || each_member(record, &mut |key, json| {
+                    if let Some(slot) = row.key(key) {
+                        row.value(slot, json);
+                    }
+                }));
+        if !is_object {
             row.values.fill(None);
         } else {
             self.nested.fill(record, &mut row.values);
