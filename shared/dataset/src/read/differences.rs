@@ -4,13 +4,13 @@ use super::many::SEARCHED_FILES_MAX;
 use super::part::{PartReader, ReadyPart};
 use crate::error::DatasetError;
 use quipu_calc::table::columnar::same_name;
-use quipu_calc::table::{ColumnRole, Inferred};
+use quipu_calc::table::{ColumnRole, Inferred, TableWarning};
 use quipu_spec::job::{TableColumn, TableFormat};
 use std::cell::OnceCell;
 
 impl PartReader<'_> {
     /// Warns of the columns and fields that differ between the files, for the uses other than parsing a whole column.
-    /// Returns advisories.
+    /// Returns as advisories the warnings that no option can confirm, unless values are known to change.
     pub(super) fn warn_of_differences(
         &self,
         parts: &[ReadyPart],
@@ -34,9 +34,13 @@ impl PartReader<'_> {
         };
         table.confirm_differences(|column| is_sorted(column) || usage.names_field_of(column));
         table.confirm_rounding(|name| is_parquet && !usage.types_all && is_copied(name) && has_long_numbers(name));
-        let is_searchable = is_parquet && parts.len() <= SEARCHED_FILES_MAX;
-        table.warn_of_rounded_decimals(|column| is_used(column) && (!is_searchable || has_long_numbers(&column.name)));
-        let advisories = table.warn_of_fields(usage.name_uses(), is_used);
+        let mut advisories = table.field_warnings(usage.name_uses(), is_used);
+        if is_parquet && parts.len() <= SEARCHED_FILES_MAX {
+            let rounded = table.decimal_warnings(|column| is_used(column) && has_long_numbers(&column.name));
+            table.warnings.extend(rounded.into_iter().map(|text| TableWarning { column: None, text }));
+        } else {
+            advisories.extend(table.decimal_warnings(is_used));
+        }
         Ok(failure.into_inner().map_or(Ok(advisories), Err)?)
     }
 }

@@ -94,6 +94,7 @@ impl PartReader<'_> {
         self.warn_of_merged_keys(&parts, &mut inferred)?;
         self.warn_of_types(&parts, &files, &columns, &mut inferred);
         advisories.extend(self.warn_of_differences(&parts, &mut inferred)?);
+        advisories.extend(repeated_file(&parts));
         self.warn_of_wide_keys(&parts, &mut inferred, &mut advisories);
         let has_null_key = files.iter().any(|(_, values)| values.contains(&None));
         let has_other_schema =
@@ -410,6 +411,15 @@ impl PartReader<'_> {
             _ => Err(DatasetError::options(format!("--file-column: the table has a column {name:?} already"))),
         }
     }
+}
+
+/// Returns a warning if two parts are one file, as through a link or `..`.
+fn repeated_file(parts: &[ReadyPart]) -> Option<String> {
+    let mut names = HashMap::with_capacity(parts.len());
+    parts.iter().find_map(|ReadyPart { part, real_path, .. }| {
+        let first = names.insert(real_path.as_ref()?, &part.name)?;
+        Some(format!("{first} and {} are the same file, so its rows are read twice", part.name))
+    })
 }
 
 /// Returns whether the file's path has a partition directory with this key, in any letter case.

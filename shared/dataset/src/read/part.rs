@@ -49,6 +49,8 @@ const TIDIED_BYTES_MAX: u64 = 64 << 20;
 /// One file of a table, either in a format that workers can read or converted to such a format.
 pub(super) struct ReadyPart {
     pub(super) part: TablePart,
+    /// The path of a local file. Its links are resolved unless the table is shared.
+    pub(super) real_path: Option<String>,
     options: InferOptions,
     /// Whether the file is CSV that a manifest lists.
     is_written: bool,
@@ -250,12 +252,17 @@ impl<'a> PartReader<'a> {
             avoids_copy: self.options.shared || bytes > TIDIED_BYTES_MAX,
             usage: &self.options.usage,
         };
+        let real_path = location.as_ref().and_then(|(place, _)| match place {
+            PartLocation::Shared { path, .. } => Some(path.clone()),
+            _ => None,
+        });
         let ready = |part, head: &[u8], delimiter: Option<u8>| -> Result<_, DatasetError> {
             let options = InferOptions { format: format(head)?, delimiter: delimiter.unwrap_or(b',') };
             let advice =
                 (options.format == TableFormat::Csv && !is_written).then(|| self.header_advice(head)).flatten();
             Ok(ReadyPart {
                 part,
+                real_path,
                 options,
                 is_written,
                 remarks: Vec::new(),

@@ -2,8 +2,8 @@
 
 use super::given_type;
 use crate::cell::{MomentKind, is_long_int, parse_float};
-use crate::field_changes::Change;
-use crate::{ColumnRole, ColumnRoles, Inferred, TableWarning, words};
+use crate::field_changes::{Change, FieldChange};
+use crate::{ColumnRole, ColumnRoles, Inferred, NOTES_MAX, TableWarning, words};
 use quipu_kernel::calendar::parse_timestamp;
 use quipu_spec::job::{ColumnType, Scalar, TableColumn};
 use quipu_table_base::same_name;
@@ -150,11 +150,11 @@ impl Inferred {
         }
     }
 
-    /// Warns of each column that is read as float before `--types` makes it a decimal, if `is_rounded` accepts it.
-    pub fn warn_of_rounded_decimals(&mut self, is_rounded: impl Fn(&TableColumn) -> bool) {
-        let rounded =
-            self.stored.decimal_roundings.iter().filter(|(index, _)| is_rounded(&self.schema.columns[*index]));
-        self.warnings.extend(rounded.map(|(_, text)| TableWarning { column: None, text: text.clone() }));
+    /// Returns a warning for each column that is read as float before `--types` makes it a decimal, if `is_rounded`
+    /// accepts the column.
+    pub fn decimal_warnings(&self, is_rounded: impl Fn(&TableColumn) -> bool) -> Vec<String> {
+        let all = self.stored.decimal_roundings.iter();
+        all.filter(|(index, _)| is_rounded(&self.schema.columns[*index])).map(|(_, text)| text.clone()).collect()
     }
 
     /// Makes the warnings that a column differs between the files apply to any job, if `is_used` accepts the column.
@@ -166,24 +166,23 @@ impl Inferred {
         }
     }
 
-    /// Warns of each nested field whose conversion may change the job's result. `is_used_whole` decides whether the job
-    /// uses all of a column. Returns the advisories about named fields that some file lacks.
-    pub fn warn_of_fields(&mut self, uses: NameUses<'_>, is_used_whole: impl Fn(&TableColumn) -> bool) -> Vec<String> {
-        let mut advisories = Vec::new();
-        for field in &self.stored.fields {
+    /// Returns a warning for each nested field that differs between the files, if that may change the job's result.
+    /// `is_used_whole` decides whether the job uses all of a column.
+    pub fn field_warnings(&self, uses: NameUses<'_>, is_used_whole: impl Fn(&TableColumn) -> bool) -> Vec<String> {
+        let warning = |field: &FieldChange| {
             let column = &self.schema.columns[field.column];
             let mut naming = uses.words.iter().filter(|word| field.is_named_by(word, column));
             let applies = match field.change {
-                Change::Missing => {
-                    advisories.extend(naming.next().map(|_| field.warning(column)));
-                    false
-                }
+                Change::Missing => naming.next().is_some(),
                 Change::Converted => naming.next().is_some() || is_used_whole(column),
-                Change::Widened => naming.any(|word| uses.shows_widening(&TableColumn::new(word, word, column.ty))),
+                Change::Widened => {
+                    ColumnRole::Key.applies(uses.roles, column)
+                        || naming.any(|word| uses.shows_widening(&TableColumn::new(word, word, column.ty)))
+                }
             };
-            self.warnings.extend(applies.then(|| TableWarning { column: None, text: field.warning(column) }));
-        }
-        advisories
+            applies.then(|| field.warning(column))
+        };
+        self.stored.fields.iter().filter_map(warning).take(NOTES_MAX).collect()
     }
 
     /// Warns if the `texts` of a partition column of strings are all numbers or timestamps, and the job orders or
