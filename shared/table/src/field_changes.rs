@@ -11,7 +11,7 @@ const ANY_ELEMENT: &str = "*";
 const CHANGES_MAX: usize = 4_096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum FieldChangeKind {
     Missing,
     Widened,
     /// The conversion to the common type may change values.
@@ -24,7 +24,7 @@ pub(crate) struct FieldChange {
     pub(crate) column: usize,
     /// The names that lead from the column to the field.
     path: Vec<String>,
-    pub(crate) change: Change,
+    pub(crate) change: FieldChangeKind,
     /// The warning, without its subject.
     predicate: String,
 }
@@ -48,7 +48,11 @@ impl FieldComparison<'_> {
                     let path = [path, &[field.name()]].concat();
                     match own.find(field.name()) {
                         Some((_, own)) => self.compare(own.data_type(), field.data_type(), &path),
-                        None => self.add(&path, Change::Missing, format!("is missing in {file}, and is null there")),
+                        None => self.add(
+                            &path,
+                            FieldChangeKind::Missing,
+                            format!("is missing in {file}, and is null there"),
+                        ),
                     }
                 }
             }
@@ -61,19 +65,19 @@ impl FieldComparison<'_> {
                     "is Float32 in {file} and is widened for other files, so its 0.1 is 0.10000000149; write all files \
                      with one type"
                 );
-                self.add(path, Change::Widened, predicate);
+                self.add(path, FieldChangeKind::Widened, predicate);
             }
             _ if let Some((effect, _)) = caveat(own, common) => {
                 let predicate = format!(
                     "is {own} in {file} and has another type elsewhere, so {effect}; write all files with one type"
                 );
-                self.add(path, Change::Converted, predicate);
+                self.add(path, FieldChangeKind::Converted, predicate);
             }
             _ => {}
         }
     }
 
-    fn add(&mut self, path: &[&str], change: Change, predicate: String) {
+    fn add(&mut self, path: &[&str], change: FieldChangeKind, predicate: String) {
         let is_same = |known: &FieldChange| (known.column, known.change) == (self.column, change) && known.path == path;
         if self.found.len() < CHANGES_MAX && !self.found.iter().any(is_same) {
             let path = path.iter().map(|part| (*part).to_owned()).collect();

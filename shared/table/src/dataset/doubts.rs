@@ -2,7 +2,7 @@
 
 use super::given_type;
 use crate::cell::{MomentKind, is_long_int, parse_float};
-use crate::field_changes::{Change, FieldChange};
+use crate::field_changes::{FieldChange, FieldChangeKind};
 use crate::{ColumnRole, ColumnRoles, Inferred, NOTES_MAX, TableWarning, words};
 use quipu_kernel::calendar::parse_timestamp;
 use quipu_spec::job::{ColumnType, Scalar, TableColumn};
@@ -173,9 +173,9 @@ impl Inferred {
             let column = &self.schema.columns[field.column];
             let mut naming = uses.words.iter().filter(|word| field.is_named_by(word, column));
             let applies = match field.change {
-                Change::Missing => naming.next().is_some(),
-                Change::Converted => naming.next().is_some() || is_used_whole(column),
-                Change::Widened => {
+                FieldChangeKind::Missing => naming.next().is_some(),
+                FieldChangeKind::Converted => naming.next().is_some() || is_used_whole(column),
+                FieldChangeKind::Widened => {
                     ColumnRole::Key.applies(uses.roles, column)
                         || naming.any(|word| uses.shows_widening(&TableColumn::new(word, word, column.ty)))
                 }
