@@ -4,7 +4,7 @@ use super::format_of_extension;
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing, WILDCARDS};
 use super::snapshot::{DatasetSnapshot, unfinished};
 use super::versions::DatasetVersion;
-use crate::dir::layout::{abort_marker, absolute};
+use crate::dir::layout::{PRIVATE_DIR, abort_marker, absolute, enclosing_dirs};
 use crate::dir::{CommittedFiles, DatasetDir, Selection, WrittenTypes, back_off};
 use crate::error::{DatasetError, is_storage_failure};
 use crate::storage::SharedStorage;
@@ -13,7 +13,7 @@ use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::{PinnedObject, run_of};
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 /// A listing may exceed `limits.table_files_max` by this factor, because partition pruning may drop most files.
 const LISTED_FACTOR: usize = 20;
@@ -121,17 +121,45 @@ fn files_of(input: &Path, storage: &SharedStorage, count_max: usize) -> Result<I
         return objects_of(&text, &storage.stores, count_max);
     }
     let found = if storage.is_confined() { storage.folders.metadata(input) } else { metadata(input) };
-    let pattern = match found {
+    let mut pattern = match found {
         Ok(there) if there.is_dir() => FilePattern::dir(&text),
         Ok(_) => return Ok(InputFiles::Named(FoundFile::at(input.to_owned()))),
         Err(error) if error.kind() == io::ErrorKind::NotFound && text.contains(WILDCARDS) => FilePattern::parse(&text)?,
         Err(error) => return Err(DatasetError::read(&text, error)),
     };
+    if let Some(partition) = linked_partition(&pattern.dir, &storage.folders) {
+        storage.check_input(&partition)?;
+        pattern.dir = partition;
+    }
     let found = match &storage.folders {
         SharedDirs::Any => pattern.walk(count_max)?,
         dirs => pattern.walk_within(dirs, count_max)?,
     };
     Ok(InputFiles::Listed(pattern, found))
+}
+
+/// If `dir` reaches a dataset's partition through a link such as `latest -> day=2`, returns its path within that dataset.
+/// Only that path leads to the manifest, and has the partition's values.
+fn linked_partition(dir: &str, dirs: &SharedDirs) -> Option<String> {
+    let is_in_dataset = |dir: &str| {
+        enclosing_dirs(dir).iter().any(|root| dirs.metadata(absolute(&format!("{root}{PRIVATE_DIR}")).as_ref()).is_ok())
+    };
+    let target = |link: &PathBuf| {
+        let target = link.parent()?.join(link.read_link().ok()?);
+        if target.components().any(|component| component == Component::ParentDir) {
+            return Some(target.parent()?.canonicalize().ok()?.join(target.file_name()?));
+        }
+        Some(target.components().collect())
+    };
+    let link = *enclosing_dirs(dir).last()?;
+    dirs.metadata(absolute(link).as_ref()).ok()?;
+    let first = target(&link.trim_end_matches('/').into())?;
+    if is_in_dataset(dir) {
+        return None;
+    }
+    let targets = std::iter::successors(Some(first), target).take(LINKS_MAX);
+    let mut paths = targets.filter_map(|target| Some(format!("{}/{}", target.to_str()?, &dir[link.len()..])));
+    paths.find(|path| is_in_dataset(path))
 }
 
 pub(super) fn too_many_files(files_max: usize) -> DatasetError {
