@@ -196,7 +196,11 @@ pub(crate) fn bind_nulls(
     }
     for (name, value) in null_as {
         let column = columns().find(|own| own.variable == *name).or_else(|| columns().find(|own| own.name == *name));
-        let unknown = || PlanError::new(Code::BadSchema, format!("--null-as: the table has no column {name}"));
+        let unknown = || {
+            let similar = similar_column(schema, name).map(|index| &schema.columns[index].name);
+            let advice = similar.map(|similar| format!("; did you mean {similar}?")).unwrap_or_default();
+            PlanError::new(Code::BadSchema, format!("--null-as: the table has no column {name}{advice}"))
+        };
         spec.bindings.push((column.ok_or_else(unknown)?.variable.clone(), value.clone()));
     }
     Ok(())
