@@ -18,7 +18,7 @@ pub(crate) use together::unite_spellings;
 use super::cell::{MomentKind, trim};
 use super::field_changes::FieldChange;
 use super::fields::walk;
-use super::json_record::each_member;
+use super::json_record::{each_member, each_raw_member};
 use super::{
     BOM, COLUMNS_MAX, CsvCursor, Field, HEADER_BYTES_MAX, INFER_BYTES_MAX, INFER_ROWS_MAX, JsonCursor, KeySink,
     NOTES_MAX, RecordIndexer, TableError, TableWarning, check_delimiter, names, scan_object, shorten,
@@ -433,7 +433,16 @@ fn infer_json(bytes: &[u8], complete: bool, rules: Arc<InferRules>) -> Result<In
         }
         rows += 1;
         let known = keys.headers.len();
-        let result = scan_object(&bytes[range.clone()], &mut keys);
+        let result = scan_object(&bytes[range.clone()], &mut keys).or_else(|reason| {
+            // A value that is not UTF-8 fails its row only in a job that uses it, so the row's other values count.
+            keys.forget(known);
+            let is_object = each_raw_member(&bytes[range.clone()], &mut |key, json| {
+                if let Some(slot) = keys.key(key) {
+                    keys.value(slot, str::from_utf8(json).unwrap_or("null"));
+                }
+            });
+            if is_object { Ok(()) } else { Err(reason) }
+        });
         if keys.headers.len() > COLUMNS_MAX {
             return Err(TableError::TooManyColumns { max: COLUMNS_MAX });
         }

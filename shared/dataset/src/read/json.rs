@@ -107,7 +107,9 @@ impl JsonRows {
                 }
                 Token::Open if byte == b'[' && walker.depth == rows_depth => {
                     is_in_rows = !matches!(self, Self::Below { key, .. } if *key != walker.key());
-                    is_found |= is_in_rows;
+                    if is_in_rows && std::mem::replace(&mut is_found, true) {
+                        return Err(io::Error::other(format!("it has several arrays under {:?}", walker.key())));
+                    }
                 }
                 _ if !is_in_rows => {}
                 Token::Comma if before == rows_depth => out.write_all(b"\n")?,
@@ -127,7 +129,9 @@ impl JsonRows {
         }
         let keys = keys_with_rows.join(", ");
         match self {
-            _ if walker.depth > 0 => Err(io::Error::other(format!("the JSON {what} has no end; the file is cut off"))),
+            _ if walker.depth > 0 => Err(io::Error::other(format!(
+                "the JSON {what} has no end; the file is cut off, or a bracket or quote is missing"
+            ))),
             Self::Below { key, .. } if !is_found => {
                 Err(io::Error::other(format!("it has no array under {key:?}; --json-key takes one of: {keys}")))
             }

@@ -11,7 +11,8 @@ use percent_encoding::percent_encode_byte;
 use quipu_calc::render::ParquetJoiner;
 use quipu_calc::render::record::csv_line;
 use quipu_calc::table::columnar::{Codec, default_type};
-use quipu_calc::table::{displaced, standard_json, variable_of};
+use quipu_calc::table::{displaced, variable_of};
+use quipu_rows::encode::valid_json;
 use quipu_rows::tasks::{OrderedTasks, map_in_order};
 use quipu_spec::dataset::NO_VALUE;
 use quipu_spec::job::{ColumnType, RowFormat};
@@ -253,7 +254,7 @@ impl Splitter {
             let Some(line) = lines.next().transpose()? else { return Ok(false) };
             // Parse the line only to find its partition values. The line itself is copied unchanged, so it keeps its
             // partition fields.
-            let json = (!seen.is_empty()).then(|| standard_json(&line));
+            let json = (!seen.is_empty()).then(|| valid_json(&line)).transpose()?;
             let object: Option<BTreeMap<String, &RawValue>> =
                 json.as_deref().map(serde_json::from_slice).transpose()?;
             if let (Some(object), false) = (&object, has_rows) {

@@ -4,14 +4,13 @@ use super::batches::{
     Rendered, all_columns, all_rows, columnar_writer, from_arrow, from_parquet, render_text, write_rest,
 };
 use super::error::unconvertible;
-use super::fields::Fields;
+use super::fields::{Fields, valid_json};
 use super::types::{is_computed, result_columns};
 use super::{ByLine, EncodeError, Encoder, LineEncoder, Verbatim, chain};
 use quipu_calc::render::delimited::{RecordBuffer, csv_delimiter, without_header};
 use quipu_calc::render::record::csv_line;
 use quipu_calc::render::{ColumnarWriter, EVAL_CSV_HEADER, EvalOutcome, MapRenderer, csv_of, plain_of};
 use quipu_calc::table::TableReader;
-use quipu_calc::table::standard_json;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::Block;
 use quipu_spec::evaluation::FormulaLimits;
@@ -140,7 +139,7 @@ impl LineEncoder for NestedAsText {
         self.line.clear();
         if line.iter().skip(1).any(|byte| matches!(byte, b'[' | b'{')) {
             self.line.push(b'{');
-            for (index, (key, value)) in serde_json::from_slice::<Fields>(&standard_json(line))?.0.iter().enumerate() {
+            for (index, (key, value)) in serde_json::from_slice::<Fields>(&valid_json(line)?)?.0.iter().enumerate() {
                 if index > 0 {
                     self.line.push(b',');
                 }

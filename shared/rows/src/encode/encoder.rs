@@ -1,10 +1,11 @@
 //! Streaming encoders that turn the results of a job into one file: joined Parquet or Arrow, a JSON array, compressed text.
 
 use super::error::EncodeError;
+use super::fields::valid_json;
 use bytes::Bytes;
 use quipu_calc::render::{IpcJoiner, ParquetJoiner};
+use quipu_calc::table::TableError;
 use quipu_calc::table::columnar::Codec;
-use quipu_calc::table::{TableError, standard_json};
 use std::io::{self, Write};
 
 /// Encodes the results of a job, which arrive in chunks of any size.
@@ -186,9 +187,10 @@ struct JsonArray {
 
 impl LineEncoder for JsonArray {
     fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        let json = valid_json(line)?;
         out.write_all(if self.rows == 0 { b"[\n" } else { b",\n" })?;
         self.rows += 1;
-        out.write_all(&standard_json(line))
+        out.write_all(&json)
     }
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(if self.rows == 0 { b"[]\n" } else { b"\n]\n" })

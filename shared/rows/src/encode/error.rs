@@ -29,7 +29,7 @@ pub enum EncodeError {
     /// The job's result is a list of the files that workers wrote, so it has no rows to convert.
     #[error("the job wrote its rows to a directory, and its result is the list of those files")]
     FileList,
-    /// A Parquet page that was copied from the input cannot be decompressed.
+    /// A Parquet page that was copied from the input cannot be decompressed, or a copied JSON value is not UTF-8.
     #[error("{0}")]
     DamagedInput(String),
     /// A stored row or column cannot be converted to the output format.

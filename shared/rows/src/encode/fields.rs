@@ -1,9 +1,13 @@
 //! Parses JSON objects while preserving the order of their members and the text of their values, so that numbers are
 //! printed exactly as the cluster rendered them.
 
+use super::error::EncodeError;
+use super::{excerpt, sanitise};
+use quipu_calc::table::standard_json;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
-use std::fmt;
+use std::borrow::Cow;
+use std::{fmt, io};
 
 #[derive(Debug)]
 pub(super) struct Fields(pub(super) Vec<(String, Box<RawValue>)>);
@@ -32,6 +36,15 @@ impl<'de> Deserialize<'de> for Fields {
         }
         deserializer.deserialize_map(Members)
     }
+}
+
+/// Returns a row of NDJSON results as standard JSON. Fails if a value that was copied from the input is not UTF-8.
+pub fn valid_json(line: &[u8]) -> io::Result<Cow<'_, [u8]>> {
+    if str::from_utf8(line).is_ok() {
+        return Ok(standard_json(line));
+    }
+    let row = excerpt(&sanitise(&String::from_utf8_lossy(line)));
+    Err(EncodeError::DamagedInput(format!("the row {row} is not UTF-8; set the encoding with --encoding")).into())
 }
 
 /// Returns a value as plain text: strings without quotes, null as an empty string, and everything else unchanged.

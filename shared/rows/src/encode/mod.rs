@@ -37,6 +37,8 @@ pub use encoder::{
     ByLine, Encoder, LineEncoder, Verbatim, arrow, compressed_arrow, compressed_text, json_array, parquet,
 };
 pub use error::EncodeError;
+#[doc(hidden)]
+pub use fields::valid_json;
 pub use outcomes::{EvalItem, FailedFormula, OutcomeEncoder, OutcomeFormat};
 pub use quipu_calc::render::delimited::{FormulaCells, csv_delimiter};
 pub use reductions::{ReductionFormat, reductions, reductions_as_xlsx};

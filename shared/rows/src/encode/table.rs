@@ -1,15 +1,17 @@
 //! Text tables: aligned columns with two blanks between them.
 
-use super::fields::{Fields, text};
+use super::fields::{Fields, text, valid_json};
 use super::terminal::sanitise;
 use super::{ByLine, Encoder, LineEncoder};
-use quipu_calc::table::standard_json;
+use std::collections::HashMap;
 use std::io::{self, Write};
 use unicode_width::UnicodeWidthStr;
 
 /// The number of initial rows that determine the column widths. Later rows are written immediately, so that a table of
 /// any length needs little memory.
 const MEASURED_ROWS: usize = 1_000;
+/// A table with more columns gets no further ones. This bounds the empty cells of rows that each have their own keys.
+const WIDENED_COLUMNS_MAX: usize = 1_000;
 const GAP: usize = 2;
 
 /// Writes rows as aligned columns. Numbers are aligned right, and control characters are escaped.
@@ -86,25 +88,70 @@ fn write_row(cells: &[String], columns: &[(usize, bool)], out: &mut dyn Write) -
 
 /// Returns an encoder that lays out results in NDJSON as a text table.
 pub fn text_table() -> Box<dyn Encoder> {
-    Box::new(ByLine::new(RowTable { table: None, columns: Vec::new() }))
+    Box::new(ByLine::new(RowTable::default()))
 }
 
-/// Lays out NDJSON lines as a text table. The keys of the first object are the table's columns.
+/// Lays out NDJSON lines as a text table, whose columns are the keys of its first rows. A key that appears after the header
+/// is written starts another table.
+#[derive(Default)]
 struct RowTable {
+    /// The table, once its columns are final.
     table: Option<TextTable>,
+    waiting: Vec<Fields>,
     columns: Vec<String>,
+    /// The index of each column. Indexes are valid once the columns are final.
+    indexes: HashMap<String, usize>,
+}
+
+impl RowTable {
+    /// Adds the row's new keys to the columns, each after the key that precedes it in the row.
+    fn add_columns(&mut self, row: &Fields) {
+        let keys = Vec::from_iter(row.0.iter().map(|(key, _)| key));
+        let is_new = Vec::from_iter(keys.iter().map(|key| self.indexes.insert((*key).clone(), 0).is_none()));
+        let mut start = 0;
+        for run in is_new.chunk_by(bool::eq) {
+            if run[0] {
+                let previous = self.columns.iter().position(|name| start > 0 && name == keys[start - 1]);
+                let at = previous.map_or(0, |previous| previous + 1);
+                self.columns.splice(at..at, keys[start..start + run.len()].iter().map(|key| (*key).clone()));
+            }
+            start += run.len();
+        }
+    }
+
+    /// Makes the columns final, and passes the waiting rows to the table.
+    fn write_waiting(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        let table = self.table.get_or_insert_with(|| {
+            self.indexes = self.columns.iter().cloned().zip(0..).collect();
+            TextTable::new(self.columns.clone())
+        });
+        for row in self.waiting.drain(..) {
+            let mut cells = vec![String::new(); self.columns.len()];
+            row.0.iter().for_each(|(key, value)| cells[self.indexes[key]] = text(value));
+            table.row(cells, out)?;
+        }
+        Ok(())
+    }
 }
 
 impl LineEncoder for RowTable {
     fn line(&mut self, line: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        let row: Fields = serde_json::from_slice(&standard_json(line))?;
-        if self.table.is_none() {
-            self.columns = row.0.iter().map(|(name, _)| name.clone()).collect();
+        let row: Fields = serde_json::from_slice(&valid_json(line)?)?;
+        if row.0.iter().any(|(key, _)| !self.indexes.contains_key(key)) {
+            if self.table.is_some() || self.columns.len() > WIDENED_COLUMNS_MAX {
+                std::mem::take(self).finish(out)?;
+                out.write_all(b"\n")?;
+            }
+            self.add_columns(&row);
         }
-        let table = self.table.get_or_insert_with(|| TextTable::new(self.columns.clone()));
-        table.row(self.columns.iter().map(|name| row.get(name).map(text).unwrap_or_default()).collect(), out)
+        self.waiting.push(row);
+        if self.table.is_some() || self.waiting.len() >= MEASURED_ROWS { self.write_waiting(out) } else { Ok(()) }
     }
+
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        if !self.waiting.is_empty() {
+            self.write_waiting(out)?;
+        }
         self.table.take().map_or(Ok(()), |table| table.finish(out))
     }
 }

@@ -125,7 +125,8 @@ impl<'a> Keys<'a> {
         self.refused = None;
         if let Err(reason) = scan_object(record, self) {
             self.values.fill(None);
-            return Some(RowFault { code: Code::BadRecord, message: format!("it is not a JSON object: {reason}") });
+            let message = text_fault(record).map_or(format!("it is not a JSON object: {reason}"), |own| own.message);
+            return Some(RowFault { code: Code::BadRecord, message });
         }
         self.nested.fill(record, &mut self.values);
         let Some((code, key)) = self.refused.take() else { return self.text_fault(record) };

@@ -9,13 +9,12 @@ use super::{
     Cell, OutputCell, OutputLayout, RowText, end_csv_record, json_escape_bytes, write_csv_text, write_json_text,
 };
 use crate::cell::{parse_flag, trim};
-use crate::json_record::each_member;
+use crate::json_record::{each_member, each_raw_member};
 use crate::spelling;
-use crate::{CsvCursor, Field, KeySink, NestedNames, scan_object, standard_json};
+use crate::{CsvCursor, Field, KeySink, NestedNames, scan_object};
 use quipu_spec::block::{Block, Values};
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSchema};
-use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::Range;
@@ -287,13 +286,19 @@ impl MapRenderer {
             Some(Code::BadRecord) => None,
             Some(Code::NameTaken) => {
                 // The object already has the result's key, so remove that member before appending the new value.
-                let mut object: Map<String, Value> = serde_json::from_slice(&standard_json(record)).unwrap_or_default();
-                for name in self.layout.names() {
-                    object.shift_remove(name);
-                }
-                let text = Value::Object(object).to_string();
-                out.extend_from_slice(&text.as_bytes()[..text.len() - 1]);
-                return self.end_spliced(text.len() == 2, computed, out);
+                let start = out.len();
+                out.push(b'{');
+                each_raw_member(record, &mut |key, value| {
+                    if self.layout.names().iter().all(|name| name != key) {
+                        if out.len() > start + 1 {
+                            out.push(b',');
+                        }
+                        write_json_text(out, key);
+                        out.push(b':');
+                        out.extend_from_slice(value);
+                    }
+                });
+                return self.end_spliced(out.len() == start + 1, computed, out);
             }
             _ => record.strip_suffix(b"}"),
         };
