@@ -109,7 +109,9 @@ impl Planner {
         let (spec, sources) = lower_with_library(query, &self.config)?;
         let shared = match options.resolution {
             Resolution::Foreground | Resolution::Frozen => None,
-            resolution => self.shared_sources(&spec, &self.share_objects(&sources, resolution).await?).await?,
+            resolution => {
+                self.shared_sources(&spec, &self.share_objects(&sources, resolution).await?, resolution).await?
+            }
         };
         if options.resolution == Resolution::EachRun {
             let is_snapshot = |name: &&String| shared.as_ref().is_none_or(|own| !own.lookups.contains_key(*name));
@@ -259,7 +261,12 @@ impl Planner {
 
     /// Returns the subset of `sources` that the master can resolve, with their paths made absolute. Returns `None` if
     /// the subset is empty.
-    async fn shared_sources(&self, spec: &JobSpec, sources: &JobSources) -> Result<Option<JobSources>, PlanError> {
+    async fn shared_sources(
+        &self,
+        spec: &JobSpec,
+        sources: &JobSources,
+        resolution: Resolution,
+    ) -> Result<Option<JobSources>, PlanError> {
         let is_table_shared = sources.table.as_ref().map(|table| table.shared);
         if !self.is_remote || is_table_shared == Some(false) || !sources.tables().any(|table| table.shared) {
             return Ok(None);
@@ -270,7 +277,14 @@ impl Planner {
         let select = move |opener: &TableOpener| {
             for table in shared.table.iter_mut().chain(shared.lookups.values_mut()) {
                 table.shared |= is_table_shared.is_some();
-                make_absolute(table, &dirs)?;
+                let links = make_absolute(table, &dirs)?;
+                for link in links.iter().take(usize::from(resolution != Resolution::FirstRun)) {
+                    opener.observer.advise(&format!(
+                        "nodes cannot follow the link {}, so this job keeps its present target; they follow relative \
+                         links within a shared directory",
+                        link.display()
+                    ));
+                }
             }
             let confined =
                 TableOpener { storage: SharedStorage { folders: dirs, ..opener.storage.clone() }, ..opener.clone() };
@@ -371,19 +385,25 @@ fn try_current_files(opener: &TableOpener, mut spec: JobSpec, sources: &JobSourc
 }
 
 /// Makes the paths of a table absolute. Symbolic links that nodes can follow within `dirs` are not resolved, because
-/// they may point to a new target in a later run.
-fn make_absolute(table: &mut TableSource, dirs: &SharedDirs) -> Result<(), PlanError> {
+/// they may point to a new target in a later run. Returns the other links, except those to a shared directory or above it.
+fn make_absolute(table: &mut TableSource, dirs: &SharedDirs) -> Result<Vec<PathBuf>, PlanError> {
     let needs_resolving = |path: &Path| {
         let is_absolute_link = path.read_link().is_ok_and(|target| target.is_absolute());
         path.ends_with("..") || is_absolute_link || (path.is_symlink() && dirs.dir_of(path).is_err())
     };
-    let absolute = |path: &Path| -> io::Result<PathBuf> {
+    let is_configured = |own: &Path| dirs.dir_of(own).is_ok_and(|dir| dir == Some(own));
+    let mut links = Vec::new();
+    let mut absolute = |path: &Path| -> io::Result<PathBuf> {
         let whole = std::path::absolute(path)?;
-        let is_configured = |own: &Path| dirs.dir_of(own).is_ok_and(|dir| dir == Some(own));
         let mut ancestors = whole.ancestors().take_while(|ancestor| !is_configured(ancestor));
         let plain = match ancestors.find(|ancestor| needs_resolving(ancestor)) {
-            Some(last) if last == whole => last.canonicalize()?,
-            Some(link) => link.canonicalize()?.join(whole.strip_prefix(link).map_err(io::Error::other)?),
+            Some(link) => {
+                let target = link.canonicalize()?;
+                if link.is_symlink() && dirs.dir_of(&target).is_ok() && !is_configured(&target) {
+                    links.push(link.to_owned());
+                }
+                if link == whole { target } else { target.join(whole.strip_prefix(link).map_err(io::Error::other)?) }
+            }
             None => whole.clone(),
         };
         plain.to_str().map(PathBuf::from).ok_or_else(|| io::ErrorKind::InvalidFilename.into())
@@ -391,7 +411,7 @@ fn make_absolute(table: &mut TableSource, dirs: &SharedDirs) -> Result<(), PlanE
     for path in table.paths.iter_mut().filter(|path| is_local(path)) {
         *path = absolute(path).map_err(|error| PlanError::read(&path.display(), error))?;
     }
-    Ok(())
+    Ok(links)
 }
 
 /// Returns whether an input is neither a URL nor standard input.
