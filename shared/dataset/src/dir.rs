@@ -8,6 +8,7 @@ mod abort;
 mod committed;
 mod copies;
 pub(crate) mod layout;
+pub(crate) mod links;
 mod listing;
 mod manifest;
 mod missing;
@@ -401,17 +402,25 @@ impl DatasetDir {
         })
     }
 
-    /// Returns the ancestor directories in which this process may look for a dataset, innermost first. Each ancestor is
-    /// paired with this directory's path relative to it.
+    /// Returns the ancestor directories in which this process may look for a dataset: those of the real path, then those
+    /// of paths with more and more links, each innermost first. Each ancestor is paired with this directory's path
+    /// relative to it.
     pub(crate) fn ancestors(&self) -> Vec<(Self, String)> {
-        let mut root = absolute(&self.root);
-        if !is_url(&root) && !self.is_confined() {
-            let path = Path::new(&root);
-            let real = path.ancestors().find_map(|up| Some(up.canonicalize().ok()?.join(path.strip_prefix(up).ok()?)));
-            root = real.map_or(root.clone(), |real| absolute(&format!("{}/", real.display())));
+        let given = absolute(&self.root);
+        if is_url(&given) || self.is_confined() {
+            return self.ancestors_of(&given);
         }
+        let path = Path::new(&given);
+        let real = path.ancestors().find_map(|up| Some(up.canonicalize().ok()?.join(path.strip_prefix(up).ok()?)));
+        let real = real.map_or(given.clone(), |real| absolute(&format!("{}/", real.display())));
+        let linked = links::paths_of(&given).filter(|own| *own != real && !own.contains("/../"));
+        let roots = Vec::from_iter(linked.chain([real.clone()]));
+        roots.iter().rev().flat_map(|root| self.ancestors_of(root)).collect()
+    }
+
+    fn ancestors_of(&self, root: &str) -> Vec<(Self, String)> {
         let is_allowed = |above: &&str| {
-            if is_url(&root) {
+            if is_url(root) {
                 self.stores.outputs.check(above, "").is_ok()
             } else {
                 self.dirs.dir_of(Path::new(above)).is_ok()

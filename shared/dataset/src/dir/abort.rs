@@ -8,6 +8,7 @@
 //! until these are withdrawn.
 
 use super::layout::{MANIFEST, abort_marker, commit_marker, private_path, unconditional_markers};
+use super::links::paths_of;
 use super::publish::{FileFailures, Leftovers};
 use super::{COMMIT_TRIES_MAX, CommittedFiles, DatasetDir, Manifest, Selection, StoredFile, back_off};
 use crate::error::DatasetError;
@@ -93,8 +94,8 @@ impl DatasetDir {
         let mut others = CommittedFiles::new(&self.stores);
         // The directory may be a symbolic link to a partition of another dataset.
         let resolved = fs::canonicalize(&self.root).map(|real| format!("{}/", real.display()));
-        let roots = [Some(&self.root), resolved.as_ref().ok()];
-        let names = |file: &&StoredFile| roots.map(|root| Some(format!("{}{}", root?, file.path)));
+        let roots = Vec::from_iter([self.root.clone()].into_iter().chain(paths_of(&self.root)).chain(resolved));
+        let names = |file: &&StoredFile| Vec::from_iter(roots.iter().map(|root| format!("{root}{}", file.path)));
         let mut found = AbandonedFiles::default();
         for (run, own) in open_runs(&files, &Leftovers::new(&manifest, &[])) {
             let is_old = own.iter().all(|file| file.modified.elapsed().is_ok_and(|age| age >= older_than));
@@ -103,7 +104,7 @@ impl DatasetDir {
             }
             if files[..private_files].iter().any(|file| file.run() == Some(run)) {
                 found.staged_runs.push(run.to_owned());
-            } else if !others.has_any(own.iter().flat_map(names).flatten())? {
+            } else if !others.has_any(own.iter().flat_map(names))? {
                 // No manifest of an enclosing or nested dataset lists this run's files either, so they are abandoned.
                 found.other_runs.push(run.to_owned());
             }

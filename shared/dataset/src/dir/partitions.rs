@@ -71,9 +71,18 @@ impl DatasetRun {
     }
 
     /// Returns the types of the partition column `name` in `old` and in this run, if their difference leaves in doubt
-    /// which partitions are equal, as for the int `3` and the string `03`.
-    pub(crate) fn incomparable_types(&self, old: &Self, level: usize, name: &str) -> Option<[ColumnType; 2]> {
-        let (own, theirs) = (self.column(name)?, old.column(name)?);
+    /// which partitions are equal, as for the int `3` and the string `03`. `is_decimal` is whether this run's values are
+    /// decimals without a fixed scale, which are recorded as strings.
+    pub(crate) fn incomparable_types(
+        &self,
+        old: &Self,
+        (level, name): (usize, &str),
+        is_decimal: bool,
+    ) -> Option<[ColumnType; 2]> {
+        let (mut own, theirs) = (self.column(name)?, old.column(name)?);
+        if is_decimal && (own.ty, theirs.ty) == (ColumnType::String, ColumnType::String) {
+            own.ty = ColumnType::Decimal(None);
+        }
         if own.ty == theirs.ty || own.is_comparable(theirs) {
             return None;
         }

@@ -4,23 +4,22 @@ use super::format_of_extension;
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing, WILDCARDS};
 use super::snapshot::{DatasetSnapshot, unfinished};
 use super::versions::DatasetVersion;
-use crate::dir::layout::{PRIVATE_DIR, abort_marker, absolute, enclosing_dirs};
+use crate::dir::layout::{abort_marker, absolute};
+use crate::dir::links::{LINKS_MAX, linked_partition};
 use crate::dir::{CommittedFiles, DatasetDir, Selection, WrittenTypes, back_off};
 use crate::error::{DatasetError, is_storage_failure};
 use crate::storage::SharedStorage;
 use quipu_node::files::{SharedDirs, revalidate};
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
-use quipu_spec::dataset::{PinnedObject, run_of};
+use quipu_spec::dataset::{PinnedObject, directory_of, run_of};
 use std::fs;
 use std::io;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 /// A listing may exceed `limits.table_files_max` by this factor, because partition pruning may drop most files.
 const LISTED_FACTOR: usize = 20;
 /// The maximum number of attempts to list the inputs while their datasets are being overwritten.
 const LISTINGS_MAX: u32 = 10;
-/// The longest chain of symbolic links that Linux follows.
-const LINKS_MAX: usize = 40;
 
 /// The files of one input.
 enum InputFiles {
@@ -138,28 +137,13 @@ fn files_of(input: &Path, storage: &SharedStorage, count_max: usize) -> Result<I
     Ok(InputFiles::Listed(pattern, found))
 }
 
-/// If `dir` reaches a dataset's partition through a link such as `latest -> day=2`, returns its path within that dataset.
-/// Only that path leads to the manifest, and has the partition's values.
-fn linked_partition(dir: &str, dirs: &SharedDirs) -> Option<String> {
-    let is_in_dataset = |dir: &str| {
-        enclosing_dirs(dir).iter().any(|root| dirs.metadata(absolute(&format!("{root}{PRIVATE_DIR}")).as_ref()).is_ok())
-    };
-    let target = |link: &PathBuf| {
-        let target = link.parent()?.join(link.read_link().ok()?);
-        if target.components().any(|component| component == Component::ParentDir) {
-            return Some(target.parent()?.canonicalize().ok()?.join(target.file_name()?));
-        }
-        Some(target.components().collect())
-    };
-    let link = *enclosing_dirs(dir).last()?;
-    dirs.metadata(absolute(link).as_ref()).ok()?;
-    let first = target(&link.trim_end_matches('/').into())?;
-    if is_in_dataset(dir) {
-        return None;
-    }
-    let targets = std::iter::successors(Some(first), target).take(LINKS_MAX);
-    let mut paths = targets.filter_map(|target| Some(format!("{}/{}", target.to_str()?, &dir[link.len()..])));
-    paths.find(|path| is_in_dataset(path))
+/// Names a file of a partition that is reached through a link by its path within the dataset, which has its partition values.
+fn through_partition(file: FoundFile, storage: &SharedStorage) -> Result<FoundFile, DatasetError> {
+    let dir = directory_of(&file.name);
+    let Some(partition) = linked_partition(dir, &storage.folders) else { return Ok(file) };
+    let FileOrigin::Path { path, .. } = &file.origin else { return Ok(file) };
+    storage.check_input(&partition)?;
+    Ok(FoundFile::at(Path::new(&partition).join(path.file_name().unwrap_or_default())))
 }
 
 pub(super) fn too_many_files(files_max: usize) -> DatasetError {
@@ -229,6 +213,7 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
     for (input, found) in inputs.iter().zip(listings) {
         match found {
             InputFiles::Named(file) => {
+                let file = if is_one { file } else { through_partition(file, storage)? };
                 // A file that the user names directly is read even if no manifest lists it. This call only records the
                 // version and column types of the file's dataset.
                 named.extend(version_of_named(&file.name, &mut snapshot.manifests)?);

@@ -4,6 +4,7 @@
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing};
 use super::versions::DatasetVersion;
 use crate::dir::layout::{PRIVATE_DIR, absolute, dataset_dirs, enclosing_dirs, is_final_path, staged_path};
+use crate::dir::links::linked_partition;
 use crate::dir::{CommittedFiles, DatasetDir, Selection, StoredFile};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
@@ -68,7 +69,8 @@ pub(super) fn unfinished(name: &str) -> DatasetError {
              has not ended or has failed"
         ),
         hint: Some(
-            "name the files one by one, or wait for the run; `quipu dataset clean --without-manifest` deletes the files",
+            "read the dataset's own directory, name the files one by one, or wait for the run; if it has failed, `quipu \
+             dataset clean --without-manifest` deletes the files",
         ),
     }
 }
@@ -94,7 +96,7 @@ impl<'s> DatasetSnapshot<'s> {
         let (base, mut kept, mut dropped) = (absolute(&pattern.dir), Vec::new(), Vec::new());
         let mut roots = BTreeSet::from_iter(listing.datasets.iter().map(|below| format!("{base}{below}")));
         roots.extend(enclosing_dirs(&base).into_iter().map(str::to_owned));
-        let mut orphans = Vec::new();
+        let (mut orphans, mut linked) = (Vec::new(), HashMap::new());
         for file in listing.files {
             match if dataset_dirs(&file.name).is_empty() { Some(true) } else { self.manifests.has(&file.name)? } {
                 Some(true) => kept.push(file),
@@ -103,12 +105,22 @@ impl<'s> DatasetSnapshot<'s> {
             }
         }
         // A link such as `latest -> k=2` shows a partition's files a second time, under paths that have no manifest.
-        if !orphans.is_empty() {
-            let identity = |dir| self.storage.folders.metadata(absolute(dir).as_ref()).map(|at| (at.dev(), at.ino()));
+        let dirs = &self.storage.folders;
+        let mut is_linked = |file: &mut FoundFile| {
+            let dir = directory_of(&file.name);
+            enclosing_dirs(dir).last().is_some_and(|outer| outer.len() > pattern.dir.len())
+                && *linked.entry(dir.to_owned()).or_insert_with(|| linked_partition(dir, dirs).is_some())
+        };
+        let repeats =
+            if listing.datasets.is_empty() { Vec::new() } else { kept.extract_if(.., &mut is_linked).collect() };
+        if !(orphans.is_empty() && repeats.is_empty()) {
+            let identity =
+                |name: &str| dirs.metadata(absolute(directory_of(name)).as_ref()).map(|at| (at.dev(), at.ino()));
             let own = kept.iter().map(|file| &file.name).chain(&dropped).filter(|name| run_of(name).is_some());
-            let seen: HashSet<_> = own.flat_map(|name| identity(directory_of(name))).collect();
-            let orphan = orphans.iter().find(|name| !identity(directory_of(name)).is_ok_and(|dir| seen.contains(&dir)));
-            orphan.map_or(Ok(()), |name| Err(unfinished(name)))?;
+            let seen: HashSet<_> = own.flat_map(|name| identity(name)).collect();
+            let is_seen = |name: &str| identity(name).is_ok_and(|dir| seen.contains(&dir));
+            orphans.iter().find(|name| !is_seen(name)).map_or(Ok(()), |name| Err(unfinished(name)))?;
+            kept.extend(repeats.into_iter().filter(|file| !is_seen(&file.name)));
         }
         let found: HashSet<&str> = kept.iter().filter_map(|file| file.name.strip_prefix(&pattern.dir)).collect();
         let mut located = Vec::new();

@@ -3,7 +3,7 @@
 
 use super::enums::keeps_rows;
 use super::overlap::NearbyData;
-use super::{DatasetWriter, RunWarnings};
+use super::{DatasetWriter, RunWarnings, typed_program};
 use crate::dir::layout::{PRIVATE_DIR, commit_marker, staged_path};
 use crate::dir::{COMMIT_TRIES_MAX, DatasetRun, Manifest, Selection, StoredFile, back_off, marked_runs};
 use crate::error::DatasetError;
@@ -170,8 +170,12 @@ impl DatasetWriter {
 
     /// Fails if a partition in `kept` may be one that `run` should replace.
     fn check_partitions(&self, run: &DatasetRun, kept: &Manifest) -> Result<(), DatasetError> {
+        let decimals = typed_program(&self.spec, &self.limits).map(|own| own.varying_decimals()).unwrap_or_default();
         for (level, name) in kept.partition_by.iter().enumerate() {
-            if let Some([old, new]) = kept.runs.iter().find_map(|old| run.incomparable_types(old, level, name)) {
+            let is_decimal = decimals.iter().any(|own| same_name(own, name));
+            if let Some([old, new]) =
+                kept.runs.iter().find_map(|old| run.incomparable_types(old, (level, name), is_decimal))
+            {
                 let (old, new) = (old.name(), new.name());
                 return Err(self.refusal(
                     &format!(
