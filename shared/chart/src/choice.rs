@@ -314,16 +314,21 @@ fn csv_columns(result: &[u8]) -> Vec<TextColumn> {
     columns
 }
 
+/// Returns a column for each key of any row, in order of appearance. A row that cannot be parsed is a gap.
 fn json_columns(result: &[u8]) -> Vec<TextColumn> {
     let mut columns: Vec<TextColumn> = Vec::new();
-    let result = quipu_calc::table::standard_json(result);
-    for row in serde_json::Deserializer::from_slice(&result).into_iter::<Map<String, Value>>().map_while(Result::ok) {
-        if columns.is_empty() {
-            columns = row.keys().take(COLUMNS_MAX).map(|name| TextColumn::named(name)).collect();
+    for (index, line) in String::from_utf8_lossy(result).lines().enumerate() {
+        let row: Map<String, Value> =
+            serde_json::from_slice(&quipu_calc::table::standard_json(line.as_bytes())).unwrap_or_default();
+        for column in &mut columns {
+            column.cells.push(row.get(&column.name).map(json_text).unwrap_or_default());
         }
-        columns
-            .iter_mut()
-            .for_each(|column| column.cells.push(row.get(&column.name).map(json_text).unwrap_or_default()));
+        for (name, value) in row.iter().take(COLUMNS_MAX) {
+            if columns.len() < COLUMNS_MAX && columns.iter().all(|column| column.name != *name) {
+                let cells = std::iter::repeat_n(String::new(), index).chain([json_text(value)]).collect();
+                columns.push(TextColumn { cells, ..TextColumn::named(name) });
+            }
+        }
     }
     columns
 }

@@ -72,37 +72,36 @@ impl JobProgram {
         layout.headers(|input| inputs[input])
     }
 
-    /// Returns the indexes of nested columns such as `geo.lat`. JSON output writes them inside their parent object,
-    /// `geo`, rather than as separate top-level keys.
-    fn inner_values(&self, layout: &OutputLayout, names: &[&str]) -> BTreeSet<usize> {
-        let is_json = matches!(&self.spec.kind, JobKind::Map { schema, .. } if schema.format == TableFormat::Ndjson);
-        if !(is_json && self.spec.cell_format() == RowFormat::Ndjson && self.spec.select.is_empty()) {
+    /// Returns the inputs that may be nested values, such as `geo.lat` beside `geo`. JSON output has these inside their
+    /// parent object, unless the job selects them.
+    fn inner_values(&self) -> BTreeSet<usize> {
+        let JobKind::Map { schema, .. } = &self.spec.kind else { return BTreeSet::new() };
+        if (schema.format, self.spec.cell_format()) != (TableFormat::Ndjson, RowFormat::Ndjson)
+            || !self.spec.select.is_empty()
+        {
             return BTreeSet::new();
         }
+        let names = Vec::from_iter(schema.columns.iter().map(|column| column.name.as_str()));
         let all = BTreeSet::from_iter(names.iter().copied());
-        let is_inner = |index: &usize| {
-            matches!(layout.cells()[*index], OutputCell::Input(_))
-                && names[*index].split_once('.').is_some_and(|(outer, _)| all.contains(outer))
-        };
-        (0..names.len()).filter(is_inner).collect()
+        let is_inner = |name: &str| name.match_indices('.').any(|(dot, _)| all.contains(&name[..dot]));
+        (0..names.len()).filter(|index| is_inner(names[*index])).collect()
     }
 
     /// Applies `drop` and `rename` to the layout of a row output. If no computed column remains, the formula `witness`
     /// is evaluated instead, to determine which rows are output.
     pub(super) fn edited(&self, layout: OutputLayout, witness: usize) -> Result<OutputLayout, CompileError> {
+        let layout = layout.with_inner_values(self.inner_values());
         if self.spec.reduces() || (self.spec.drop.is_empty() && self.spec.rename.is_empty() && !self.has_counters()) {
             return Ok(layout);
         }
         let names = self.output_names(&layout);
         let ColumnEdits { mut kept, mut new_names } = self.column_edits(&names)?;
         kept.retain(|index| !self.definitions.name_table().is_indexed(names[*index]));
-        let inner = self.inner_values(&layout, &names);
         let layout = layout.with_names(&new_names);
         new_names.retain(|index, _| matches!(layout.cells()[*index], OutputCell::Input(_)));
         if kept.len() == layout.cells().len() && new_names.is_empty() {
             return Ok(layout);
         }
-        kept.retain(|index| !inner.contains(index) || new_names.contains_key(index));
         let edited = layout.projected(&kept);
         let computed = Vec::from_iter(edited.formulas().zip(edited.names().iter().cloned()));
         Ok(match computed.first() {

@@ -55,7 +55,7 @@ impl JobProgram {
             (Some(first), format) => first == ROW_NUMBER && format == RowFormat::Arrow && self.reducers.is_none(),
             (None, _) if spec.unique.as_ref().is_some_and(Vec::is_empty) => true,
             (None, _) if spec.reduces() => false,
-            (None, RowFormat::Plain) => is_edited && !(spec.drop.is_empty() && spec.rename.is_empty()),
+            (None, RowFormat::Plain) => is_edited,
             (None, format) => is_edited || format != RowFormat::Ndjson,
         }
     }

@@ -3,7 +3,7 @@
 use super::Cell;
 use quipu_spec::block::{RowState, Values};
 use quipu_spec::job::{TableColumn, TableSchema};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// One column of an output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -27,6 +27,8 @@ pub struct OutputLayout {
     keeps_inputs: bool,
     /// The names of the inputs that the output renames, by their indexes in the source.
     renamed: BTreeMap<usize, String>,
+    /// See [`Self::with_inner_values`].
+    inner: BTreeSet<usize>,
 }
 
 impl OutputLayout {
@@ -37,13 +39,13 @@ impl OutputLayout {
         let formulas = computed.iter().map(|(formula, _)| OutputCell::Computed(*formula));
         let cells = (0..inputs).map(OutputCell::Input).chain(formulas).collect();
         let names = computed.into_iter().map(|(_, name)| name).collect();
-        Self { cells, names, witness, keeps_inputs: true, renamed: BTreeMap::new() }
+        Self { cells, names, witness, keeps_inputs: true, renamed: BTreeMap::new(), inner: BTreeSet::new() }
     }
 
     /// Creates a layout with exactly the columns `cells`. `names` are the names of the computed columns, in order.
     /// `witness` is the index of a formula that is evaluated even if it is not among the columns.
     pub fn chosen(cells: Vec<OutputCell>, names: Vec<String>, witness: usize) -> Self {
-        Self { cells, names, witness, keeps_inputs: false, renamed: BTreeMap::new() }
+        Self { cells, names, witness, keeps_inputs: false, renamed: BTreeMap::new(), inner: BTreeSet::new() }
     }
 
     /// Renames the columns at these indexes.
@@ -58,6 +60,16 @@ impl OutputLayout {
             }
         }
         self
+    }
+
+    /// Marks inputs whose dotted names may address a value within another column. Unless it is renamed, a JSON object
+    /// gets such a key only if the input's object has it.
+    pub fn with_inner_values(self, inner: BTreeSet<usize>) -> Self {
+        Self { inner, ..self }
+    }
+
+    pub(super) fn is_inner_value(&self, input: usize) -> bool {
+        !self.keeps_inputs && self.inner.contains(&input) && !self.renamed.contains_key(&input)
     }
 
     /// Appends computed columns, each given by its formula and its name.
@@ -108,7 +120,7 @@ impl OutputLayout {
         let computed = indexes.iter().filter(|index| matches!(self.cells[**index], OutputCell::Computed(_)));
         let names = computed.map(|index| headers[*index].to_owned()).collect();
         let cells = indexes.iter().map(|index| self.cells[*index]).collect();
-        Self { renamed: self.renamed.clone(), ..Self::chosen(cells, names, self.witness) }
+        Self { renamed: self.renamed.clone(), inner: self.inner.clone(), ..Self::chosen(cells, names, self.witness) }
     }
 
     /// Returns the columns.

@@ -76,7 +76,9 @@ impl MapRenderer {
         let name_keys = layout.names().iter().map(name_key).collect();
         let by_key = schema.columns.iter().enumerate().map(|(index, column)| (column.name.clone(), index)).collect();
         let (schema, layout) = (schema.clone(), layout.clone());
-        let nested = NestedNames::among(schema.columns.iter().map(|column| column.name.as_str()));
+        let columns = schema.columns.iter().enumerate();
+        let nested =
+            NestedNames::among(columns.map(|(input, own)| if layout.is_inner_value(input) { "" } else { &own.name }));
         let decimal = if schema.format == TableFormat::Csv { spelling::decimal_separator(&schema) } else { b'.' };
         let is_padded = schema.columns.len() > 1 && schema.columns[1..].iter().all(|own| own.name.starts_with(' '));
         let trims = (schema.format, format) == (TableFormat::Csv, RowFormat::Csv)
@@ -190,7 +192,9 @@ impl MapRenderer {
         let is_csv = self.schema.format == TableFormat::Csv;
         let objects = if is_csv { Vec::new() } else { self.json_values(record, fault) };
         for (index, cell) in self.layout.cells().iter().enumerate() {
+            let is_absent = |input: usize| objects.get(input) == Some(&None) && self.layout.is_inner_value(input);
             match self.format {
+                RowFormat::Ndjson if matches!(*cell, OutputCell::Input(input) if is_absent(input)) => continue,
                 RowFormat::Ndjson => out.extend_from_slice(&self.keys[index]),
                 _ if index == 0 => {}
                 RowFormat::Plain => out.push(b'\t'),
@@ -233,7 +237,11 @@ impl MapRenderer {
             }
         }
         match self.format {
-            RowFormat::Ndjson => out.extend_from_slice(b"}\n"),
+            RowFormat::Ndjson if out.len() == start => out.extend_from_slice(b"{}\n"),
+            RowFormat::Ndjson => {
+                out[start] = b'{';
+                out.extend_from_slice(b"}\n");
+            }
             RowFormat::Plain => out.push(b'\n'),
             _ => end_csv_record(out, start, delimiter),
         }
