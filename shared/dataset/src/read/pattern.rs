@@ -200,7 +200,10 @@ impl FilePattern {
                     found.push(FoundFile { name, origin: FileOrigin::Path { path, may_be_link } });
                 }
                 Err(error) if error.path().is_none_or(|path| needs(path, error.depth())) => {
-                    return Err(DatasetError::not_found(format!("list {}: {error}", root.display())));
+                    let is_dangling =
+                        error.path().is_some_and(|path| path.is_symlink() && matches!(path.try_exists(), Ok(false)));
+                    let hint = is_dangling.then_some("the link's target is missing; mount it, or remove the link");
+                    return Err(DatasetError::NotFound { message: format!("list {}: {error}", root.display()), hint });
                 }
                 _ => {}
             }
