@@ -61,6 +61,14 @@ fn descend<'r>(json: &'r [u8], name: &mut String, depth: usize, should_descend: 
     };
 }
 
+/// Returns the JSON text of the value with a dotted name, in a record that has no key of that name.
+#[doc(hidden)]
+pub fn nested_value<'r>(record: &'r [u8], name: &str) -> Option<&'r str> {
+    let mut values = [None];
+    NestedNames::among([name].into_iter()).fill(record, &mut values);
+    values[0]
+}
+
 /// The columns whose names contain a dot, and which may therefore refer to nested JSON values.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NestedNames {
@@ -102,13 +110,14 @@ impl NestedNames {
         self.outer.len()
     }
 
-    /// Looks up the nested columns in `record`, and stores their JSON text in `values`. Does nothing if top-level keys
-    /// have already supplied a value for each of these columns.
+    /// Looks up the nested columns in `record`, and stores their JSON text in `values`. A value that a top-level key
+    /// has supplied is kept.
     pub(crate) fn fill<'r>(&self, record: &'r [u8], values: &mut [Option<&'r str>]) {
         if self.slots.values().any(|slot| values[*slot].is_none()) {
             let mut earlier = vec![""; self.outer.len()];
+            let supplied = Vec::from_iter(self.slots.values().filter(|slot| values[**slot].is_some()));
             walk(record, &mut |name, json| {
-                if let Some(slot) = self.slots.get(name) {
+                if let Some(slot) = self.slots.get(name).filter(|slot| !supplied.contains(slot)) {
                     values[*slot] = Some(json);
                 }
                 let Some(number) = self.outer_number(name) else { return false };

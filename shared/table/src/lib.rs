@@ -56,6 +56,7 @@ pub use totals::totals_warning;
 pub use types::{apply_types, check_name, check_output_name, check_schema, column_of, similar_column};
 
 pub(crate) use fields::NestedNames;
+pub use fields::nested_value;
 pub use json_record::standard_json;
 pub(crate) use json_record::{JsonCursor, KeySink, scan_object};
 #[doc(hidden)]

@@ -11,7 +11,7 @@ use percent_encoding::percent_encode_byte;
 use quipu_calc::render::ParquetJoiner;
 use quipu_calc::render::record::csv_line;
 use quipu_calc::table::columnar::{Codec, default_type};
-use quipu_calc::table::{displaced, variable_of};
+use quipu_calc::table::{displaced, nested_value, variable_of};
 use quipu_rows::encode::valid_json;
 use quipu_rows::tasks::{OrderedTasks, map_in_order};
 use quipu_spec::dataset::NO_VALUE;
@@ -262,14 +262,13 @@ impl Splitter {
                 self.check_other_names(others.map(String::as_str))?;
             }
             let values = self.partition_by.iter().zip(&mut seen).map(|(name, seen)| {
-                let value = object.as_ref().and_then(|object| object.get(name));
+                let own = object.as_ref().and_then(|object| object.get(name)).map(|value| value.get());
+                let value = own.or_else(|| nested_value(json.as_deref()?, name));
                 *seen |= value.is_some();
                 // Convert the JSON value to partition text: a string loses its quotes, and null becomes the empty
                 // string.
                 value
-                    .and_then(|value| {
-                        serde_json::from_str(value.get()).unwrap_or_else(|_| Some(value.get().to_owned()))
-                    })
+                    .and_then(|value| serde_json::from_str(value).unwrap_or_else(|_| Some(value.to_owned())))
                     .unwrap_or_default()
             });
             held.add(self.dirs(values), line.iter().chain(b"\n").copied(), 1, line.len());
