@@ -171,8 +171,8 @@ impl ColumnarFile {
         })
     }
 
-    /// Returns whether Parquet's statistics show that the column `name` has ints or decimals with more digits than floats
-    /// keep.
+    /// Returns whether Parquet's statistics show that the column `name` has ints or decimals with more digits than
+    /// floats keep.
     pub fn has_long_numbers(&self, name: &str) -> bool {
         const EXACT_DECIMAL_MAX: u64 = 10_u64.pow(15);
         let Some((file, column)) = self.parquet().zip(self.column_named(name)) else { return false };

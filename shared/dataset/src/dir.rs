@@ -402,9 +402,9 @@ impl DatasetDir {
         })
     }
 
-    /// Returns the ancestor directories in which this process may look for a dataset: those of the real path, then those
-    /// of paths with more and more links, each innermost first. Each ancestor is paired with this directory's path
-    /// relative to it.
+    /// Returns the ancestor directories in which this process may look for a dataset: those of the real path, then
+    /// those of paths with more and more links, each innermost first. Each ancestor is paired with this directory's
+    /// path relative to it.
     pub(crate) fn ancestors(&self) -> Vec<(Self, String)> {
         let given = absolute(&self.root);
         if is_url(&given) || self.is_confined() {

@@ -259,7 +259,8 @@ impl OutputRoot<'_> {
         };
         let directory = self.open(path)?;
         if is_new {
-            // The sticky bit keeps other users from replacing the manifest. It is inherited only where everyone may write.
+            // The sticky bit keeps other users from replacing the manifest. It is inherited only where everyone may
+            // write.
             let is_public = parent.metadata()?.mode() & PUBLIC_WRITE_BIT != 0;
             self.inherit(&directory, &parent, DIRECTORY_BITS | if is_public { STICKY_BIT } else { 0 })?;
         }

@@ -278,7 +278,9 @@ impl Planner {
             for table in shared.table.iter_mut().chain(shared.lookups.values_mut()) {
                 table.shared |= is_table_shared.is_some();
                 let links = make_absolute(table, &dirs)?;
-                for link in links.iter().take(usize::from(resolution != Resolution::FirstRun)) {
+                if let Some(link) = links.first()
+                    && resolution != Resolution::FirstRun
+                {
                     opener.observer.advise(&format!(
                         "nodes cannot follow the link {}, so this job keeps its present target; they follow relative \
                          links within a shared directory",
@@ -385,7 +387,7 @@ fn try_current_files(opener: &TableOpener, mut spec: JobSpec, sources: &JobSourc
 }
 
 /// Makes the paths of a table absolute. Symbolic links that nodes can follow within `dirs` are not resolved, because
-/// they may point to a new target in a later run. Returns the other links, except those to a shared directory or above it.
+/// they may point to a new target in a later run. Returns the resolved links whose targets are below `dirs`.
 fn make_absolute(table: &mut TableSource, dirs: &SharedDirs) -> Result<Vec<PathBuf>, PlanError> {
     let needs_resolving = |path: &Path| {
         let is_absolute_link = path.read_link().is_ok_and(|target| target.is_absolute());

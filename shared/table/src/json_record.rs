@@ -205,8 +205,8 @@ impl<'a, S: KeySink<'a>> Visitor<'a> for KeySeed<'_, S> {
     }
 }
 
-/// Calls `visit` once with the key and the value's bytes of each member. The values need not be UTF-8. Returns false if the
-/// record is not an object.
+/// Calls `visit` once with the key and the value's bytes of each member. The values need not be UTF-8. Returns false if
+/// the record is not an object.
 pub(super) fn each_raw_member<'a>(record: &'a [u8], visit: &mut dyn FnMut(&str, &'a [u8])) -> bool {
     let mut text = masked_words(record).map_or(Cow::Borrowed(record), |masked| Cow::Owned(masked.bytes));
     if str::from_utf8(record).is_err() {

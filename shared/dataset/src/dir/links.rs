@@ -32,8 +32,8 @@ pub(crate) fn paths_of(dir: &str) -> impl Iterator<Item = String> {
     std::iter::successors(first, |dir| follow(dir)).take(LINKS_MAX)
 }
 
-/// If `dir` reaches a dataset's partition through a link, returns its path within that dataset. Only that path leads to the
-/// manifest, and has the partition's values.
+/// If `dir` reaches a dataset's partition through a link, returns its path within that dataset. Only that path leads to
+/// the manifest, and has the partition's values.
 pub(crate) fn linked_partition(dir: &str, dirs: &SharedDirs) -> Option<String> {
     let exists = |path: &str| dirs.metadata(absolute(path).as_ref()).is_ok();
     let is_in_dataset = |dir: &String| enclosing_dirs(dir).iter().any(|root| exists(&format!("{root}{PRIVATE_DIR}")));

@@ -71,8 +71,8 @@ impl DatasetRun {
     }
 
     /// Returns the types of the partition column `name` in `old` and in this run, if their difference leaves in doubt
-    /// which partitions are equal, as for the int `3` and the string `03`. `is_decimal` is whether this run's values are
-    /// decimals without a fixed scale, which are recorded as strings.
+    /// which partitions are equal, as for the int `3` and the string `03`. `is_decimal` is whether this run's values
+    /// are decimals without a fixed scale, which are recorded as strings.
     pub(crate) fn incomparable_types(
         &self,
         old: &Self,

@@ -137,7 +137,7 @@ fn files_of(input: &Path, storage: &SharedStorage, count_max: usize) -> Result<I
     Ok(InputFiles::Listed(pattern, found))
 }
 
-/// Names a file of a partition that is reached through a link by its path within the dataset, which has its partition values.
+/// Renames a file that is reached through a link to a partition, so that its path has the partition's values.
 fn through_partition(file: FoundFile, storage: &SharedStorage) -> Result<FoundFile, DatasetError> {
     let dir = directory_of(&file.name);
     let Some(partition) = linked_partition(dir, &storage.folders) else { return Ok(file) };

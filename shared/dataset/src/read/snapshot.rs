@@ -69,8 +69,8 @@ pub(super) fn unfinished(name: &str) -> DatasetError {
              has not ended or has failed"
         ),
         hint: Some(
-            "read the dataset's own directory, name the files one by one, or wait for the run; if it has failed, `quipu \
-             dataset clean --without-manifest` deletes the files",
+            "read the dataset's own directory, name the files one by one, or wait for the run; if it has failed, \
+             `quipu dataset clean --without-manifest` deletes the files",
         ),
     }
 }

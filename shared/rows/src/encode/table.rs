@@ -91,8 +91,8 @@ pub fn text_table() -> Box<dyn Encoder> {
     Box::new(ByLine::new(RowTable::default()))
 }
 
-/// Lays out NDJSON lines as a text table, whose columns are the keys of its first rows. A key that appears after the header
-/// is written starts another table.
+/// Lays out NDJSON lines as a text table, whose columns are the keys of its first rows. A key that appears after the
+/// header is written starts another table.
 #[derive(Default)]
 struct RowTable {
     /// The table, once its columns are final.

@@ -99,8 +99,8 @@ pub struct NameUses<'a> {
 }
 
 impl NameUses<'_> {
-    /// Returns whether the job needs the widened floats of `column` to equal those of other files: as a key, in a rank, in
-    /// a comparison with a literal such as 0.1, or in a test for equality with another value.
+    /// Returns whether the job needs the widened floats of `column` to equal those of other files: as a key, in a rank,
+    /// in a comparison with a literal such as 0.1, or in a test for equality with another value.
     fn shows_widening(self, column: &TableColumn) -> bool {
         let has_rank = self.words.iter().any(|word| same_name(word, "rank") || same_name(word, "dense_rank"));
         let is_missed = |own: &LiteralComparison| {
@@ -143,7 +143,8 @@ impl Inferred {
         }
     }
 
-    /// Makes the warning that a column's ints or decimals are read as floats apply to any job, if `is_rounded` accepts its header.
+    /// Makes the warning that a column's ints or decimals are read as floats apply to any job, if `is_rounded` accepts
+    /// its header.
     pub fn confirm_rounding(&mut self, is_rounded: impl Fn(&str) -> bool) {
         for warning in self.warnings.iter_mut().filter(|warning| self.stored.roundings.contains(&warning.text)) {
             warning.column.take_if(|name| is_rounded(name));
