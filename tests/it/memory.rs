@@ -178,16 +178,19 @@ fn groups_spill_if_the_memory_is_configured() {
     let path = dir.path().join("in.csv");
     let rows = (0..30_000).map(|row| format!("{:x<1200}\n", row * 7_919 % 30_011));
     std::fs::write(&path, "note\n".to_owned() + &String::from_iter(rows)).expect("written");
-    let group = |memory_bytes: &str, spill_dir: &Path| {
+    let group = |memory_bytes: &str, spill_dir: &Path, sort: &[&str]| {
         let mut job = command::quipu(&["map", text(&path), "--by", "note", "--reduce", "count", "--quiet"]);
+        job.args(sort);
         job.env("QUIPU_WORKER__MEMORY_BYTES_MAX", memory_bytes).env("QUIPU_WORKER__SPILL_DIR", spill_dir);
         job.output().expect("start quipu")
     };
-    let (in_memory, spilled) = (group("0", dir.path()), group("200000000", dir.path()));
-    assert!(spilled.status.success() && spilled.stdout.len() > 1_200 * 30_000, "{:?}", spilled.status);
-    assert!(spilled.stdout == in_memory.stdout);
+    for sort in [&[][..], &["--sort", "note:desc"]] {
+        let (in_memory, spilled) = (group("0", dir.path(), sort), group("200000000", dir.path(), sort));
+        assert!(spilled.status.success() && spilled.stdout.len() > 1_200 * 30_000, "{:?}", spilled.status);
+        assert!(spilled.stdout == in_memory.stdout, "{sort:?}");
+    }
     let Some(disk) = SmallDisk::mount(dir.path(), "64k") else { return };
-    let full = group("200000000", &disk.path);
+    let full = group("200000000", &disk.path, &[]);
     let error = String::from_utf8_lossy(&full.stderr);
     assert!(error.contains(text(&disk.path)) && error.contains("worker.spill_dir"), "{error}");
     assert_eq!((full.status.code(), full.stdout.len()), (Some(70), 0));

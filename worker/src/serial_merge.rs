@@ -59,7 +59,7 @@ pub(crate) fn ordered_groups(
         rows.extend_from_slice(bytes);
         if over.is_some() { Err(ReduceError::ResultTooLarge(rows.len() as u64)) } else { Ok(()) }
     };
-    let written = shape.write_blocks(task.job.spec.format, bytes_max, &mut write, &mut |take| {
+    let written = shape.write_blocks(task.job.spec.format, bytes_max, None, &mut write, &mut |take| {
         let (mut estimates, mut count) = (ResultEstimates::default(), 0_u64);
         for range in ranges {
             let read = read_groups(reader, &mut parts.take(range.runs.len()));

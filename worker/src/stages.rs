@@ -232,7 +232,7 @@ fn merge_groups(reader: RunReader<'_>, parts: RangeParts<'_>) -> Result<MergedGr
     let (program, memory) = (reader.task.job.program().map_err(RunError::from)?, reader.memory);
     let (groups, mut charge) = read_groups(reader, parts)?;
     let (mut rows, mut over) = (Vec::new(), None);
-    let written = program.result_shape().write_groups(&groups, memory.budget().max(), &mut |bytes| {
+    let written = program.result_shape().write_groups(&groups, memory.budget().max(), None, &mut |bytes| {
         over = memory.grow(&mut charge, bytes.len() as u64).err();
         rows.extend_from_slice(bytes);
         if over.is_some() { Err(ReduceError::ResultTooLarge(rows.len() as u64)) } else { Ok(()) }

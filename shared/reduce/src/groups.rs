@@ -13,6 +13,7 @@ mod recent;
 mod rows;
 mod runs;
 mod slots;
+mod sorter;
 mod table;
 mod word_codes;
 
@@ -23,6 +24,7 @@ pub use key_numbers::KeyNumbers;
 pub use rows::column_of_values;
 pub use runs::write_entry;
 pub use runs::{RunFile, RunStorage};
+pub use sorter::EntrySorter;
 
 use super::aggregators::{Accumulators, PassNeed};
 use super::encoding::{fill_slice, slice_bytes};

@@ -53,9 +53,9 @@ pub use error::ReduceError;
 #[doc(hidden)]
 pub use groups::KeyNumbers;
 pub use groups::{
-    CompactedRuns, GroupPlan, GroupReducers, GroupSummary, KeyRanges, KeySamples, RowsSink, RunFile, RunIndex,
-    RunStorage, column_of_values, count_entries, first_entries, group_file, result_type, row_file, sorted_values,
-    write_entry,
+    CompactedRuns, EntrySorter, GroupPlan, GroupReducers, GroupSummary, KeyRanges, KeySamples, RowsSink, RunFile,
+    RunIndex, RunStorage, column_of_values, count_entries, first_entries, group_file, result_type, row_file,
+    sorted_values, write_entry,
 };
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
 pub use json::scalar_json;

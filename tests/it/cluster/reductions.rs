@@ -72,6 +72,18 @@ fn large_group_partials_survive_restart() {
 }
 
 #[test]
+fn master_sorts_groups_that_exceed_its_memory() {
+    let job =
+        ["sweep", "--over", "i=0:150000:1", "--by", "i", "--reduce", "s=sum(i * 7919 % 1009)", "--sort", "s:desc"];
+    let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command: std::process::Command| {
+        command.env("QUIPU_LIMITS__JOB_MEMORY_BYTES_MAX", "6000000");
+        command
+    });
+    cluster.add_worker();
+    assert!(cluster.output(&job) == run(&job).ok());
+}
+
+#[test]
 fn spilled_groups_survive_restart() {
     // 25 MB of groups, each in two shards, and a result of 30 MB.
     let job =

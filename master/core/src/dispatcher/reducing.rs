@@ -136,7 +136,7 @@ fn result(
     let result = match table {
         Some(groups) if entry.recheck.is_some() => {
             let mut hasher = blake3::Hasher::new();
-            entry.admitted.shape.write_groups(groups, limit.bytes_max, &mut |bytes| {
+            entry.admitted.shape.write_groups(groups, limit.bytes_max, entry.results.spill_space(), &mut |bytes| {
                 hasher.update(bytes);
                 Ok(())
             })?;
@@ -145,8 +145,8 @@ fn result(
         Some(groups) if limit.is_chunked => write_in_chunks(entry, groups, limit.bytes_max)?,
         Some(groups) if let Some(spill) = entry.results.local_spill() => {
             let mut writer = LocalResultWriter::new(spill);
-            let estimates =
-                entry.admitted.shape.write_groups(groups, limit.bytes_max, &mut |bytes| writer.push(bytes))?;
+            let write = &mut |bytes: &[u8]| writer.push(bytes);
+            let estimates = entry.admitted.shape.write_groups(groups, limit.bytes_max, Some(spill), write)?;
             (writer.finish(&entry.results), estimates)
         }
         _ => {
@@ -166,8 +166,8 @@ fn result(
 /// Writes a grouped result to the store in chunks, as its rows are produced. A small result is kept as one document.
 fn write_in_chunks(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result<JobResult, ReduceError> {
     let mut chunks = ResultChunkWriter::new(&entry.results);
-    let estimates =
-        entry.admitted.shape.write_groups(groups, bytes_max, &mut |bytes| chunks.push(bytes).map_err(storage_error))?;
+    let write = &mut |bytes: &[u8]| chunks.push(bytes).map_err(storage_error);
+    let estimates = entry.admitted.shape.write_groups(groups, bytes_max, entry.results.spill_space(), write)?;
     Ok((chunks.finish().map_err(storage_error)?, estimates))
 }
 

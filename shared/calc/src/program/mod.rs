@@ -39,6 +39,7 @@ mod sheet;
 mod slices;
 mod sort_keys;
 mod sorted_rows;
+mod spilled_rows;
 mod streamed;
 mod supplied;
 mod text_rows;

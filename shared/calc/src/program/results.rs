@@ -11,7 +11,8 @@ use crate::ordering::{bare_key, is_computation, position_of};
 use quipu_engine::{Engine, Plan};
 use quipu_formula::{Evaluator, Formula, FormulaError, FormulaLimits, NameTable, Symbols, become_type};
 use quipu_reduce::{
-    GroupReducers, JobReducers, REDUCTIONS_MAX, ReduceError, RowsSink, column_of_values, result_type, scalar_json,
+    GroupReducers, JobReducers, REDUCTIONS_MAX, ReduceError, RowsSink, RunStorage, column_of_values, result_type,
+    scalar_json,
 };
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_spec::error::Code;
@@ -393,7 +394,7 @@ impl ResultShape {
             return Ok((format!("{document}\n").into_bytes(), estimates));
         }
         let mut all = Vec::new();
-        let estimates = self.write_groups(groups, bytes_max, &mut |bytes| {
+        let estimates = self.write_groups(groups, bytes_max, None, &mut |bytes| {
             all.extend_from_slice(bytes);
             if all.len() as u64 > bytes_max { Err(ReduceError::ResultTooLarge(bytes_max)) } else { Ok(()) }
         })?;
@@ -472,8 +473,8 @@ impl ResultShape {
         Ok(results.collect::<Map<_, _>>().into())
     }
 
-    /// Streams one row per group to `out`, holding at most `bytes_max` of rows in memory. Returns which aggregates are
-    /// estimates.
+    /// Streams one row per group to `out`, holding at most `bytes_max` of rows in memory. A sort spills to `storage`, if
+    /// there is one. Returns which aggregates are estimates.
     ///
     /// # Errors
     /// [`GroupReducers::write_rows`] or a formula fails.
@@ -481,12 +482,15 @@ impl ResultShape {
         &self,
         groups: &GroupReducers,
         bytes_max: u64,
+        storage: Option<&dyn RunStorage>,
         out: RowsSink<'_>,
     ) -> Result<ResultEstimates, ReduceError> {
         if self.output.is_empty() {
             return groups.write_rows(bytes_max, out);
         }
-        self.write_blocks(groups.plan().format, bytes_max, out, &mut |take| groups.for_each_block(bytes_max, take))
+        self.write_blocks(groups.plan().format, bytes_max, storage, out, &mut |take| {
+            groups.for_each_block(bytes_max, take)
+        })
     }
 
     /// Like [`Self::write_groups`], for a job that sorts or limits its groups, but without needing all groups in memory
@@ -498,6 +502,7 @@ impl ResultShape {
         &self,
         format: RowFormat,
         bytes_max: u64,
+        storage: Option<&dyn RunStorage>,
         out: RowsSink<'_>,
         source: &mut dyn FnMut(GroupBlockSink<'_>) -> Result<ResultEstimates, ReduceError>,
     ) -> Result<ResultEstimates, ReduceError> {
@@ -505,7 +510,7 @@ impl ResultShape {
         let mut columns = self.typed(indexes().copied());
         columns.iter_mut().zip(&self.names).for_each(|((own, _), name)| own.clone_from(name));
         let shown = self.output.len();
-        let mut rows = SortedRows::new((&columns, shown), format, &self.sort, self.limit, bytes_max, out)?;
+        let mut rows = SortedRows::new((&columns, shown), format, &self.sort, self.limit, (bytes_max, storage), out)?;
         let estimates = self.for_each_block(source, &mut |block| {
             let column = |index: &usize| (block.columns[*index].clone(), block.nulls[*index].clone());
             let (columns, nulls) = indexes().map(column).unzip();

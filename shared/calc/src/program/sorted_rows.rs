@@ -1,9 +1,9 @@
 //! Sorts and limits blocks of results, and writes them in a job's format.
 
 use super::columnar::column_bytes;
-use super::key_encoding::{KeyEncoder, key_arrays};
+use super::spilled_rows::{SpilledRows, encoded_keys};
 use quipu_kernel::decimal;
-use quipu_reduce::{ReduceError, RowsSink};
+use quipu_reduce::{ReduceError, RowsSink, RunStorage};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowState, Values};
 use quipu_spec::job::{ColumnType, RowFormat};
@@ -34,6 +34,11 @@ pub(super) struct SortedRows<'a> {
     pending_bytes: u64,
     /// Whether `pending` starts with `limit` sorted rows. A later row is kept only if it sorts before the last of them.
     has_threshold: bool,
+    types: Vec<ColumnType>,
+    /// The storage to which a sort may spill. Without it, the rows must fit in `bytes_max`.
+    storage: Option<&'a dyn RunStorage>,
+    /// All rows of a sort, once they have exceeded the storage's limit.
+    spilled: Option<SpilledRows<'a>>,
     written: u64,
     renderer: RowRenderer,
     writer: Option<ColumnarWriter>,
@@ -48,7 +53,7 @@ impl<'a> SortedRows<'a> {
         format: RowFormat,
         sort: &'a [SortColumn],
         limit: Option<u64>,
-        bytes_max: u64,
+        (bytes_max, storage): (u64, Option<&'a dyn RunStorage>),
         out: RowsSink<'a>,
     ) -> Result<Self, ReduceError> {
         let layout = OutputLayout::chosen((0..shown).map(OutputCell::Input).collect(), Vec::new(), 0);
@@ -72,6 +77,9 @@ impl<'a> SortedRows<'a> {
             pending,
             pending_bytes: 0,
             has_threshold: false,
+            types: columns.iter().map(|(_, ty)| *ty).collect(),
+            storage,
+            spilled: None,
             written: 0,
             renderer,
             writer,
@@ -80,6 +88,9 @@ impl<'a> SortedRows<'a> {
     }
 
     pub(super) fn push(&mut self, mut block: Block) -> Result<(), ReduceError> {
+        if let Some(spilled) = &mut self.spilled {
+            return spilled.push(block);
+        }
         if let Some(rows) = self.candidates(&block).filter(|rows| rows.len() < block.len) {
             block = rows_of(&block, &rows);
         }
@@ -98,7 +109,22 @@ impl<'a> SortedRows<'a> {
             self.keep(&self.order()?);
             self.has_threshold = true;
         }
+        if let Some(storage) = self.storage
+            && !self.sort.is_empty()
+            && self.pending_bytes > self.bytes_max.min(storage.memory_bytes_max() as u64)
+        {
+            self.spill(storage)?;
+        }
         if self.pending_bytes > self.bytes_max { Err(ReduceError::ResultTooLarge(self.bytes_max)) } else { Ok(()) }
+    }
+
+    fn spill(&mut self, storage: &dyn RunStorage) -> Result<(), ReduceError> {
+        let spilled = self.spilled.insert(SpilledRows::new(self.sort, self.types.clone(), storage)?);
+        for start in (0..self.pending.len).step_by(BLOCK) {
+            spilled.push(rows_of(&self.pending, &Vec::from_iter(start..self.pending.len.min(start + BLOCK))))?;
+        }
+        self.keep(&[]);
+        Ok(())
     }
 
     /// Returns the rows of `block` that may be within the limit, judging by the first sort key alone. Returns `None` if
@@ -129,6 +155,10 @@ impl<'a> SortedRows<'a> {
     }
 
     pub(super) fn finish(mut self) -> Result<(), ReduceError> {
+        if let Some(spilled) = self.spilled.take() {
+            self.sort = &[];
+            spilled.finish(|block| self.push(block))?;
+        }
         self.write(&self.order()?)?;
         let mut bytes = Vec::new();
         self.writer
@@ -140,19 +170,10 @@ impl<'a> SortedRows<'a> {
 
     /// Returns the indexes of the buffered rows in sort order, truncated to the limit. The sort is stable.
     fn order(&self) -> Result<Vec<usize>, ReduceError> {
-        let (mut arrays, mut types) = (Vec::new(), Vec::new());
-        for SortColumn { index, descending } in self.sort.iter().copied() {
-            for array in key_arrays(&self.pending.columns[index], self.pending.nulls[index].as_deref()) {
-                types.push((array.data_type().clone(), descending));
-                arrays.push(array);
-            }
-        }
-        if arrays.is_empty() {
+        if self.sort.is_empty() {
             return Ok((0..self.pending.len.min(self.rows_left)).collect());
         }
-        let keys = KeyEncoder::new(types).and_then(|encoder| encoder.encode(&arrays));
-        let keys = keys.map_err(|error| ReduceError::Write(error.to_string()))?;
-        drop(arrays);
+        let keys = encoded_keys(&self.pending, self.sort)?;
         let mut rows = Vec::from_iter(0..self.pending.len);
         let compare = |a: &usize, b: &usize| keys.row(*a).cmp(&keys.row(*b)).then(a.cmp(b));
         if rows.len() > self.rows_left {
@@ -217,17 +238,66 @@ pub(super) fn rows_of(block: &Block, rows: &[usize]) -> Block {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quipu_reduce::column_of_values;
+    use quipu_reduce::{RunFile, column_of_values};
     use quipu_spec::decimal::Decimal;
     use quipu_spec::job::Scalar;
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-    /// Sorts rows of a key and a row number, and returns the output lines. The keys include ties, nulls and NaN.
+    /// Storage whose files are in memory, and which counts them.
+    #[derive(Default)]
+    struct CountedFiles(AtomicUsize);
+
+    #[derive(Debug)]
+    struct MemoryFile(Vec<u8>);
+
+    impl RunStorage for CountedFiles {
+        fn memory_bytes_max(&self) -> usize {
+            50_000
+        }
+
+        fn create(&self) -> Result<Box<dyn RunFile>, ReduceError> {
+            self.0.fetch_add(1, Relaxed);
+            Ok(Box::new(MemoryFile(Vec::new())))
+        }
+    }
+
+    impl RunFile for MemoryFile {
+        fn append(&mut self, bytes: &[u8]) -> Result<(), ReduceError> {
+            self.0.extend_from_slice(bytes);
+            Ok(())
+        }
+
+        fn read(&self, bytes: std::ops::Range<usize>) -> Result<Vec<u8>, ReduceError> {
+            Ok(self.0[bytes].to_vec())
+        }
+    }
+
     fn lines(ty: ColumnType, sort: &[SortColumn], limit: Option<u64>) -> Vec<String> {
+        let text = output(ty, RowFormat::Ndjson, sort, limit, None);
+        String::from_utf8(text).unwrap().lines().map(String::from).collect()
+    }
+
+    /// Sorts rows of a key and a row number. The keys include ties, nulls, NaN, -0, and decimals whose scale and size
+    /// change from block to block.
+    fn output(
+        ty: ColumnType,
+        format: RowFormat,
+        sort: &[SortColumn],
+        limit: Option<u64>,
+        storage: Option<&dyn RunStorage>,
+    ) -> Vec<u8> {
         let key = |row: i64| match (row * 7_919 % 1_009, ty) {
             (..700, _) => Scalar::Empty,
             (700, ColumnType::Float) => Scalar::Float(f64::NAN),
-            (key, ColumnType::String) => Scalar::String(key.to_string()),
-            (key, ColumnType::Decimal(_)) => Scalar::Decimal(Decimal::from(key)),
+            (701, ColumnType::Float) => Scalar::Float(if row % 2 == 0 { -0.0 } else { 0.0 }),
+            (key, ColumnType::String) => Scalar::String("é".repeat(key as usize % 3) + &key.to_string()),
+            (key, ColumnType::Boolean) => Scalar::Boolean(key % 2 == 0),
+            (key, ColumnType::Date) => Scalar::Date(key),
+            (key, ColumnType::Timestamp) => Scalar::Timestamp(-key),
+            (key, ColumnType::Decimal(scale)) => {
+                let units = i128::from(key) << (row / 9_000 * 70);
+                Scalar::Decimal(Decimal::new(units, scale.unwrap_or((row / 4_000) as u8)).unwrap())
+            }
             (key, _) => Scalar::Int(key),
         };
         let (columns, mut text) = ([("key".into(), ty), ("row".into(), ColumnType::Int)], Vec::new());
@@ -235,14 +305,32 @@ mod tests {
             text.extend_from_slice(bytes);
             Ok(())
         };
-        let mut rows = SortedRows::new((&columns, 2), RowFormat::Ndjson, sort, limit, u64::MAX, &mut out).unwrap();
+        let mut rows = SortedRows::new((&columns, 2), format, sort, limit, (u64::MAX, storage), &mut out).unwrap();
         for numbers in (0..14).map(|block| block * 1_000..(block + 1) * 1_000) {
             let (keys, nulls) = column_of_values(ty, &mut numbers.clone().map(key));
             let columns = vec![keys, Column::Int(numbers.collect())];
             rows.push(Block { len: 1_000, columns, nulls: vec![nulls, None], ..Block::default() }).unwrap();
         }
         rows.finish().unwrap();
-        String::from_utf8(text).unwrap().lines().map(String::from).collect()
+        text
+    }
+
+    #[test]
+    fn spilling_does_not_change_the_output() {
+        use ColumnType::{Boolean, Date, Decimal, Float, Int, String, Timestamp};
+        for ty in [Int, Float, Boolean, String, Date, Timestamp, Decimal(Some(2)), Decimal(None)] {
+            for (format, descending, limit) in [
+                (RowFormat::Csv, false, None),
+                (RowFormat::Parquet, true, None),
+                (RowFormat::Arrow, false, Some(5_000)),
+                (RowFormat::Ndjson, true, Some(3)),
+            ] {
+                let (sort, files) = (&[SortColumn { index: 0, descending }], CountedFiles::default());
+                let is_equal = output(ty, format, sort, limit, Some(&files)) == output(ty, format, sort, limit, None);
+                assert!(is_equal, "{ty:?}, {format:?}");
+                assert_eq!(files.0.into_inner(), 1);
+            }
+        }
     }
 
     #[test]

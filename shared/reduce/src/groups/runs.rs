@@ -125,7 +125,7 @@ struct RunSpan {
 
 /// The index of a run, which always stays in memory.
 #[derive(Debug, Default)]
-struct RunIndex {
+pub(super) struct RunIndex {
     groups: usize,
     spans: Vec<RunSpan>,
     /// The first key of each span, encoded as entries without states.
@@ -136,6 +136,12 @@ struct RunIndex {
 }
 
 impl RunIndex {
+    /// Returns the index of a run that goes to a file. Fails as [`Self::extend`] does.
+    pub(super) fn with_checksums(run: &[u8]) -> Result<Self, ReduceError> {
+        let mut index = Self { has_checksums: true, ..Self::default() };
+        index.extend(run).map(|()| index)
+    }
+
     /// Extends the index with entries that are appended to the run. Fails unless the bytes are whole entries with
     /// ascending keys.
     fn extend(&mut self, mut rest: &[u8]) -> Result<(), ReduceError> {
@@ -179,7 +185,8 @@ impl RunIndex {
 #[derive(Debug)]
 enum RunLocation {
     Memory(Bytes),
-    File(Box<dyn RunFile>),
+    /// A file, and the offset of the run in it.
+    File(Arc<dyn RunFile>, usize),
 }
 
 #[derive(Debug)]
@@ -194,6 +201,10 @@ impl SortedRun {
         let mut index = RunIndex::default();
         index.extend(&bytes)?;
         Ok(Arc::new(Self { location: RunLocation::Memory(bytes), index }))
+    }
+
+    pub(super) fn in_file(file: Arc<dyn RunFile>, offset: usize, index: RunIndex) -> Arc<Self> {
+        Arc::new(Self { location: RunLocation::File(file, offset), index })
     }
 
     pub(super) fn groups(&self) -> usize {
@@ -229,7 +240,7 @@ impl SortedRun {
         let (start, end) = (self.index.start(spans.start), self.index.start(spans.end));
         let bytes = match &self.location {
             RunLocation::Memory(bytes) => return Ok(bytes[start..end].into()),
-            RunLocation::File(file) => file.read(start..end)?,
+            RunLocation::File(file, offset) => file.read(offset + start..offset + end)?,
         };
         let is_intact = |span: usize| {
             let own = bytes.get(self.index.start(span) - start..self.index.spans[span].end - start);
@@ -293,8 +304,10 @@ impl<'a> RunWriter<'a> {
 
     pub(super) fn finish(self) -> Arc<SortedRun> {
         let Self { bytes, file, index, .. } = self;
-        let location = file.map_or_else(|| RunLocation::Memory(bytes.into_boxed_slice().into()), RunLocation::File);
-        Arc::new(SortedRun { location, index })
+        match file {
+            Some(file) => SortedRun::in_file(file.into(), 0, index),
+            None => Arc::new(SortedRun { location: RunLocation::Memory(bytes.into_boxed_slice().into()), index }),
+        }
     }
 }
 
