@@ -17,6 +17,10 @@ const OUTPUTS_PERIOD: Duration = Duration::from_millis(10);
 
 /// The memory that one run may need for a column: a dictionary and a page of the usual 1 MiB, and their decoded values.
 const COLUMN_BYTES: u64 = 4 << 20;
+/// A run may need this many copies of the data that it collects: for example a hash table, its sorted keys and their bytes.
+const COLLECTED_COPIES: u64 = 4;
+/// The data that a run may always collect. With less, its fixed costs would dominate.
+const COLLECTED_BYTES_MIN: u64 = 4 << 20;
 /// Data that expands by a greater factor when it is decoded is treated as a decompression bomb.
 pub const EXPANSION_MAX: u64 = 100;
 
@@ -30,7 +34,7 @@ pub trait KeptMemory: std::fmt::Debug + Send + Sync {
 /// not grow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BudgetGrowth {
-    /// The number of concurrent runs.
+    /// The number of concurrent runs, if they are all runs of their jobs. It is 0 for a worker of a cluster.
     pub slots: u32,
     /// The size beyond which the budget does not grow.
     pub bytes_max: u64,
@@ -80,6 +84,17 @@ impl RunMemory {
             self.budget.raise_max(needed);
         }
         fits
+    }
+
+    /// Returns the size of collected rows or groups at which a run should end, so that all slots fit in a configured budget.
+    /// A worker of a cluster has no such limit, because verification compares its shards with those of other workers.
+    pub fn collected_bytes_max(&self) -> u64 {
+        match self.growth {
+            BudgetGrowth { slots: slots @ 1.., bytes_max: 0 } => {
+                (self.initial_bytes / u64::from(slots) / COLLECTED_COPIES).max(COLLECTED_BYTES_MIN)
+            }
+            _ => u64::MAX,
+        }
     }
 
     /// Raises the budget, as far as it may grow, so that its initial size is still free after a charge of `bytes`. Does
@@ -254,6 +269,16 @@ mod tests {
         assert_eq!(memory.budget().max(), 100);
         memory.fit_decoded(1_000_000, 100_000_000);
         assert_eq!(memory.budget().max(), 100_000_100);
+    }
+
+    #[test]
+    fn only_runs_with_a_configured_budget_in_one_process_end_early() {
+        for (slots, bytes_max, expected) in
+            [(2, 0, 16 << 20), (64, 0, 4 << 20), (2, 1 << 30, u64::MAX), (0, 0, u64::MAX)]
+        {
+            let memory = RunMemory::growing(ByteBudget::new("memory", 128 << 20), BudgetGrowth { slots, bytes_max });
+            assert_eq!(memory.collected_bytes_max(), expected);
+        }
     }
 
     #[test]

@@ -303,9 +303,12 @@ impl JobReducers {
         }
     }
 
-    /// Like [`Self::is_full`], with a higher limit for wide groups if the budget of `memory` can grow for them.
+    /// Like [`Self::is_full`], with a higher limit for wide groups if the budget of `memory` can grow for them, and a
+    /// lower one if it is small.
     pub fn ends_shard(&mut self, memory: &RunMemory) -> bool {
-        self.groups().is_some_and(|groups| groups.is_full() && !groups.may_continue(memory))
+        self.groups().is_some_and(|groups| {
+            (groups.is_full() && !groups.may_continue(memory)) || groups.memory_bytes() > memory.collected_bytes_max()
+        })
     }
 
     /// Returns the reducers of the current pass.

@@ -103,6 +103,7 @@ impl ShardText {
     /// Whether the output is so large that the shard should end after the current block.
     pub(super) fn is_long(&self) -> bool {
         self.text.len() + self.batch_bytes >= SHARD_BYTES_MAX
+            || self.batch_bytes as u64 >= self.memory.collected_bytes_max()
     }
 
     /// Returns the output bytes, and the memory charge that covers them.
