@@ -45,6 +45,21 @@ impl WrittenTypes {
         !self.is_empty() && (types.len() < 2 || types.iter().any(|ty| *ty == ColumnType::String.name()))
     }
 
+    /// Returns the names that differ from another column of their run only in letter case or blanks. A file of JSON lines
+    /// may have only one of them.
+    pub(crate) fn distinct_spellings(&self) -> Vec<&str> {
+        let mut names = Vec::new();
+        for (run, _) in self.by_run.values() {
+            let mut seen = HashMap::new();
+            for name in run.columns.keys() {
+                if let Some(other) = seen.insert(name.trim().to_lowercase(), name.as_str()) {
+                    names.extend([other, name]);
+                }
+            }
+        }
+        names
+    }
+
     /// Like [`Self::get`], with the column's spelling.
     pub(crate) fn column(&self, path: &str, column: &str) -> Option<WrittenColumn> {
         self.by_run.get(run_of(path)?)?.0.column(column)

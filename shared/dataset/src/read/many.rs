@@ -139,7 +139,8 @@ impl PartReader<'_> {
         let is_text_dataset = !is_mixed && !named[0].1.schema.format.is_columnar();
         let must_agree =
             |column: &TableColumn| is_read(column) && !(is_text_dataset && written.may_be_string(&column.name));
-        let options = UnionOptions { types: &types, is_read: &must_agree, replaced_nulls: &usage.replaced_nulls };
+        let (replaced_nulls, distinct_names) = (&usage.replaced_nulls, &written.distinct_spellings());
+        let options = UnionOptions { types: &types, is_read: &must_agree, replaced_nulls, distinct_names };
         let unite_with = |others: &[InferredPart], options| -> Result<_, DatasetError> {
             let others = others.iter().map(|(ready, own)| (ready.part.name.as_str(), &**own));
             let all = Vec::from_iter(named.iter().copied().chain(others));

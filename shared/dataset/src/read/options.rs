@@ -184,9 +184,16 @@ impl TableUse {
         let names_null_text = spec.formulas().any(quotes_null) || bindings.iter().any(|(_, value)| is_null_text(value));
         let copies_all = spec.format != RowFormat::Plain && spec.select.is_empty() && !spec.reduces();
         let copies_all_but = copies_all.then(|| spec.drop.iter().chain(spec.set.keys()).cloned().collect());
+        let (mut words, mut copied_words) = (words_of(spec), copied_words(spec));
+        // A nested JSON value must be a column to have a type, which the manifest records for a partition.
+        for name in partitions.iter().map(|name| spec.old_name(name)).filter(|name| name.contains('.')) {
+            if words.insert(name.to_owned()) {
+                copied_words.insert(name.to_owned());
+            }
+        }
         Self {
-            words: words_of(spec),
-            copied_words: copied_words(spec),
+            words,
+            copied_words,
             comparisons,
             names_null_text,
             copies_all_but,

@@ -181,7 +181,8 @@ impl DatasetWriter {
                     &format!(
                         "whose partition column {name:?} is {old}, and not {new}, so the partitions cannot be compared"
                     ),
-                    "nothing was overwritten; give the column the same type, with --types or --date-order",
+                    "nothing was overwritten; give the column the same type, with --types or --date-order; decimals need \
+                     a fixed number of places, such as decimal(2)",
                 ));
             }
         }

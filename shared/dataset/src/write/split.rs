@@ -188,18 +188,14 @@ impl Splitter {
     /// Returns the indexes of the partition columns, and of the columns that stay in the files.
     fn column_indices(&self, names: &[&str]) -> io::Result<(Vec<usize>, Vec<usize>)> {
         let index = |wanted: &String| {
-            let unknown = || match names.iter().find(|name| name.trim() == wanted) {
-                Some(name) => format!(
-                    "--partition-by: the header of column {wanted} is {name:?}, and CSV keeps blanks, also in the \
-                     values; write Parquet or NDJSON, or give that header to keep them"
-                ),
-                None => format!(
-                    "--partition-by: the output has no column {wanted}; it has {}; --set adds one",
-                    names.join(", ")
-                ),
-            };
-            names.iter().position(|name| name == wanted).ok_or_else(|| io::Error::other(unknown()))
+            names.iter().position(|name| name == wanted).ok_or_else(|| {
+                let names = names.join(", ");
+                io::Error::other(format!(
+                    "--partition-by: the output has no column {wanted}; it has {names}; --set adds one"
+                ))
+            })
         };
+        self.check_blanks(names)?;
         let keys = self.partition_by.iter().map(index).collect::<io::Result<Vec<_>>>()?;
         let others: Vec<usize> = (0..names.len()).filter(|index| !keys.contains(index)).collect();
         if others.is_empty() {
@@ -207,6 +203,19 @@ impl Splitter {
         }
         self.check_other_names(others.iter().map(|index| names[*index]))?;
         Ok((keys, others))
+    }
+
+    /// Fails if a partition column is among `names` only with blanks around it.
+    fn check_blanks(&self, names: &[&str]) -> io::Result<()> {
+        for wanted in self.partition_by.iter().filter(|wanted| !names.contains(&wanted.as_str())) {
+            if let Some(name) = names.iter().find(|name| name.trim() == wanted) {
+                return Err(io::Error::other(format!(
+                    "--partition-by: the header of column {wanted} is {name:?}, and its values may have blanks too; give \
+                     that header, or --rename {wanted}={wanted}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Fails if readers could not tell a partition column from another one, or from one of the `other` columns.
@@ -226,7 +235,12 @@ impl Splitter {
         let names = reader.headers()?.clone();
         let (keys, others) = self.column_indices(&names.iter().collect::<Vec<_>>())?;
         let line = |record: &csv::ByteRecord, indices: &[usize]| {
-            csv_line(indices.iter().map(|index| &record[*index]), self.delimiter)
+            // A file with one column does not show its delimiter, so a cell is quoted if it has one that readers may guess.
+            let guessed = match indices {
+                [only] if !keys.is_empty() => record[*only].iter().copied().find(|byte| b",;\t|".contains(byte)),
+                _ => None,
+            };
+            csv_line(indices.iter().map(|index| &record[*index]), guessed.unwrap_or(self.delimiter))
         };
         let (header, mut record) = (line(names.as_byte_record(), &others), csv::ByteRecord::new());
         let next = |held: &mut HeldRows<u8>| {
@@ -258,6 +272,7 @@ impl Splitter {
             let object: Option<BTreeMap<String, &RawValue>> =
                 json.as_deref().map(serde_json::from_slice).transpose()?;
             if let (Some(object), false) = (&object, has_rows) {
+                self.check_blanks(&Vec::from_iter(object.keys().map(String::as_str)))?;
                 let others = object.keys().filter(|name| !self.partition_by.contains(name));
                 self.check_other_names(others.map(String::as_str))?;
             }

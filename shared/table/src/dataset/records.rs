@@ -7,7 +7,7 @@ use crate::json_record::each_raw_member;
 use crate::read::scalar_of;
 use crate::render::{end_csv_record, write_csv_field, write_json};
 use crate::{BOM, CsvCursor, JsonCursor, TableError};
-use quipu_spec::job::{Scalar, TableColumn, TableFormat, TableSchema};
+use quipu_spec::job::{Scalar, TableFormat, TableSchema};
 use quipu_table_base::Spellings;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -58,12 +58,28 @@ pub(super) fn each_record(schema: &TableSchema, body: &[u8], visit: impl FnMut(R
     }
 }
 
+struct PartitionValue<'p> {
+    name: &'p str,
+    /// The value as its directory has it.
+    text: &'p str,
+    /// The value's bytes in [`RecordWriter::suffix`].
+    written: Range<usize>,
+}
+
+impl PartitionValue<'_> {
+    /// Returns whether `json` is the object or array that the directory is named after. A string in its place would
+    /// hide the values in it.
+    fn is_container(&self, json: &[u8]) -> bool {
+        self.text.starts_with(['{', '[']) && self.text.as_bytes() == json
+    }
+}
+
 pub(super) struct RecordWriter<'p> {
     schema: &'p TableSchema,
     slice: &'p PartSlice,
     /// The partition columns whose values are in `suffix`. For JSON, a partition column without a value is omitted, so
     /// that an object's own member of that name is preserved.
-    constants: Vec<&'p TableColumn>,
+    constants: Vec<PartitionValue<'p>>,
     /// The text that is appended to each record: the part's partition values, each preceded by a separator.
     suffix: Vec<u8>,
 }
@@ -74,8 +90,7 @@ impl<'p> RecordWriter<'p> {
         let (mut constants, mut suffix) = (Vec::new(), Vec::new());
         let values = columns.iter().zip(&slice.part.values);
         for (column, text) in values.filter(|(_, text)| text.is_some() || schema.format == TableFormat::Csv) {
-            constants.push(column);
-            let value = scalar_of(column, text.as_deref())?;
+            let (value, start) = (scalar_of(column, text.as_deref())?, suffix.len());
             if schema.format == TableFormat::Csv {
                 suffix.push(schema.delimiter);
                 write_csv_field(&mut suffix, &value, schema.delimiter);
@@ -83,6 +98,8 @@ impl<'p> RecordWriter<'p> {
                 write_key(&mut suffix, &column.name);
                 write_json(&mut suffix, &value);
             }
+            let text = text.as_deref().unwrap_or_default();
+            constants.push(PartitionValue { name: &column.name, text, written: start..suffix.len() });
         }
         Ok(Self { schema, slice, constants, suffix })
     }
@@ -143,11 +160,13 @@ impl<'p> RecordWriter<'p> {
     /// unchanged, and its row fails when it is read.
     fn extend_object(&self, record: &[u8], out: &mut Vec<u8>) {
         let [b'{', inner @ .., b'}'] = record else { return out.extend_from_slice(record) };
-        let start = out.len();
-        let may_have = |column: &&TableColumn| memchr::memmem::find(inner, column.name.as_bytes()).is_some();
+        let (start, mut kept) = (out.len(), Vec::new());
+        let may_have = |own: &PartitionValue<'_>| memchr::memmem::find(inner, own.name.as_bytes()).is_some();
         if self.constants.iter().any(may_have) {
             let is_object = each_raw_member(record, &mut |key, value| {
-                if self.constants.iter().all(|column| column.name != key) {
+                let constant = self.constants.iter().find(|own| own.name == key);
+                if constant.is_none_or(|own| own.is_container(value)) {
+                    kept.extend(constant.map(|own| own.name));
                     write_key(out, key);
                     out.extend_from_slice(value);
                 }
@@ -160,7 +179,9 @@ impl<'p> RecordWriter<'p> {
             out.push(b',');
             out.extend_from_slice(inner);
         }
-        out.extend_from_slice(&self.suffix);
+        for constant in self.constants.iter().filter(|own| !kept.contains(&own.name)) {
+            out.extend_from_slice(&self.suffix[constant.written.clone()]);
+        }
         out[start] = b'{';
         out.push(b'}');
     }

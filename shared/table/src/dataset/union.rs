@@ -23,11 +23,13 @@ pub struct UnionOptions<'a> {
     pub is_read: &'a dyn Fn(&TableColumn) -> bool,
     /// The variable names of the columns whose nulls the job replaces with `--null-as`.
     pub replaced_nulls: &'a [String],
+    /// Names that differ only in letter case or blanks, and were different columns of the table that was split into the files.
+    pub distinct_names: &'a [&'a str],
 }
 
 impl Default for UnionOptions<'_> {
     fn default() -> Self {
-        Self { types: "", is_read: &|_| true, replaced_nulls: &[] }
+        Self { types: "", is_read: &|_| true, replaced_nulls: &[], distinct_names: &[] }
     }
 }
 
@@ -201,7 +203,7 @@ fn alike<'a, 'p>(parts: &'a [NamedPart<'p>]) -> impl Iterator<Item = &'a [NamedP
     })
 }
 
-fn spellings<'p>(parts: &[NamedPart<'p>], path_columns: &'p [PathColumn]) -> Spellings<'p> {
+fn spellings<'p>(parts: &[NamedPart<'p>], path_columns: &'p [PathColumn], distinct_names: &[&'p str]) -> Spellings<'p> {
     let mut spellings = Spellings::default();
     for run in alike(parts) {
         let part = run[0].1;
@@ -210,6 +212,7 @@ fn spellings<'p>(parts: &[NamedPart<'p>], path_columns: &'p [PathColumn]) -> Spe
         let own = names_of(part).filter(|name| part.schema.format != TableFormat::Ndjson || !name.contains('.'));
         spellings.add(own.chain(path_columns.iter().map(|column| column.0.name.as_str())));
     }
+    spellings.add(distinct_names.iter().copied());
     spellings
 }
 
@@ -369,10 +372,10 @@ pub fn unite(
 fn unite_types(
     parts: &[(&str, &Inferred)],
     path_columns: &[PathColumn],
-    UnionOptions { types, is_read, replaced_nulls }: UnionOptions<'_>,
+    UnionOptions { types, is_read, replaced_nulls, distinct_names }: UnionOptions<'_>,
 ) -> Result<Inferred, TableError> {
     let TableSchema { format, delimiter, .. } = parts.first().ok_or(TableError::NoHeader)?.1.schema;
-    let spellings = spellings(parts, path_columns);
+    let spellings = spellings(parts, path_columns, distinct_names);
     let mut united = united_columns(parts, &spellings, types)?;
     united.retain(|column| path_columns.iter().all(|other| other.0.name != column.name));
     let file_columns = united.len();
