@@ -120,8 +120,12 @@ impl PartReader<'_> {
         };
         let kept = self.prune(files, columns)?;
         let (mut count, mut parts) = (kept.len(), open(&kept)?);
-        let mut known = parts.iter().flat_map(|(_, own)| &own.schema.columns).chain(columns.iter().map(|own| &own.0));
-        if count < listed && known.any(|column| self.options.usage.condition.misreads(&column.variable)) {
+        let known = || parts.iter().flat_map(|(_, own)| &own.schema.columns).chain(columns.iter().map(|own| &own.0));
+        let distinct_names = &written.distinct_spellings();
+        // If only excluded files had `v`, that name would select the column `V`.
+        let lacks_spelling = || distinct_names.iter().any(|name| known().all(|column| column.name != *name));
+        let misreads = |column: &TableColumn| self.options.usage.condition.misreads(&column.variable);
+        if count < listed && (known().any(misreads) || lacks_spelling()) {
             (count, parts) = (listed, open(files)?);
         }
         self.fill_empty_columns(&mut parts)?;
@@ -139,7 +143,7 @@ impl PartReader<'_> {
         let is_text_dataset = !is_mixed && !named[0].1.schema.format.is_columnar();
         let must_agree =
             |column: &TableColumn| is_read(column) && !(is_text_dataset && written.may_be_string(&column.name));
-        let (replaced_nulls, distinct_names) = (&usage.replaced_nulls, &written.distinct_spellings());
+        let replaced_nulls = &usage.replaced_nulls;
         let options = UnionOptions { types: &types, is_read: &must_agree, replaced_nulls, distinct_names };
         let unite_with = |others: &[InferredPart], options| -> Result<_, DatasetError> {
             let others = others.iter().map(|(ready, own)| (ready.part.name.as_str(), &**own));

@@ -30,6 +30,7 @@ impl DatasetWriter {
     /// Checks that the directory's current contents allow this run, and returns warnings about them. Returns `None` if
     /// the run is already committed.
     pub(super) fn check(&self) -> Result<Option<RunWarnings>, DatasetError> {
+        self.check_nested_partitions()?;
         let dir = &self.dir;
         let (seen, (nearby, private)) =
             dir.run_both(|| dir.manifest(), || dir.run_both(|| self.nearby_data(), || dir.list(Selection::Private)));

@@ -292,7 +292,9 @@ impl Splitter {
         };
         self.write_files(next, |rows| Ok(one_segment(rows)), 1, &[], sink)?;
         match self.partition_by.iter().zip(seen).find(|(_, seen)| has_rows && !seen) {
-            Some((name, _)) => Err(io::Error::other(format!("--partition-by: the output has no column {name}"))),
+            Some((name, _)) => {
+                Err(io::Error::other(format!("--partition-by: the output has no column {name}; --set adds one")))
+            }
             None => Ok(()),
         }
     }

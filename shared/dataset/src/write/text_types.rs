@@ -6,7 +6,7 @@
 
 use super::run_files::infer_written;
 use super::split::{schema_of, type_name};
-use super::{DatasetWriter, empty_results};
+use super::{DatasetWriter, empty_results, typed_program};
 use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
 use arrow_schema::DataType;
@@ -38,6 +38,31 @@ impl DatasetWriter {
                 run.spellings.remove(name);
             }
         }
+    }
+
+    /// Fails if JSON lines would be partitioned by a nested value that is not a column of the job. Its type would not be
+    /// recorded, and readers would get strings.
+    pub(super) fn check_nested_partitions(&self) -> Result<(), DatasetError> {
+        let dotted = Vec::from_iter(self.splitter.partition_by.iter().filter(|name| name.contains('.')));
+        if self.splitter.format != RowFormat::Ndjson || dotted.is_empty() {
+            return Ok(());
+        }
+        let header = typed_program(&self.spec, &self.limits).and_then(|program| empty_results(&program).ok());
+        let Some(schema) = header.and_then(|header| schema_of(&header).ok()) else { return Ok(()) };
+        let exists = |name: &str| schema.column_with_name(name).is_some();
+        for name in dotted {
+            let mut parents = name.match_indices('.').map(|(end, _)| &name[..end]).filter(|parent| exists(parent));
+            // After a renaming, the column of this name is a value of another parent.
+            if let Some(parent) = parents.find(|parent| !exists(name) || self.spec.old_name(parent) != *parent) {
+                return Err(DatasetError::InvalidOptions {
+                    message: format!(
+                        "--partition-by: the output has no column {name}, which would be a value in {parent}"
+                    ),
+                    hint: Some("--set makes a nested value a column; a JSON key that appears late also needs --types"),
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a column of the last run in `manifest` has values whose type is incompatible with every earlier run.
