@@ -47,12 +47,13 @@ impl ShardArguments {
     }
 
     /// Splits the rows into one chunk per partition, keyed by the partition number, and adds the
-    /// [failures](Self::failure_chunks).
+    /// [failures](Self::failure_chunks). Frees the batches, so that at most two copies of the rows exist.
     ///
     /// # Errors
     /// If the rows were not produced by the argument program of `pass`.
-    pub fn partition(&self, pass: &WindowPass) -> Result<KeyedChunks, WindowError> {
+    pub fn partition(&mut self, pass: &WindowPass) -> Result<KeyedChunks, WindowError> {
         let Some(all) = NumberedRows::new(&self.readable_rows()?)? else { return self.failure_chunks() };
+        self.batches.clear();
         let mut chunks = Vec::new();
         for scan in &pass.scans {
             let batch = all.batch(&scan.columns, None)?;

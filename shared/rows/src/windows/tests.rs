@@ -141,9 +141,10 @@ fn output_of(spec: &JobSpec, input: &ProgramInput, rows: u64, route: Route) -> R
     let scan = &pass.scans[0];
     let mut failures = Vec::new();
     let mut shards = [0..8_192, 8_192..rows].map(|rows| {
-        let arguments = arguments_of(pass, rows, input);
+        let mut arguments = arguments_of(pass, rows, input);
         failures.extend(arguments.output.errors.iter().cloned());
-        (arguments.partition(pass).unwrap(), HeldArguments::new(pass, &arguments, memory.budget()).unwrap().unwrap())
+        let held = HeldArguments::new(pass, &arguments, memory.budget()).unwrap().unwrap();
+        (arguments.partition(pass).unwrap(), held)
     });
     if scan.is_reversed {
         shards.reverse();
@@ -246,9 +247,9 @@ fn arguments_of(pass: &WindowPass, rows: Range<u64>, input: &ProgramInput) -> Sh
     let (control, memory) = (Arc::default(), RunMemory::new(ByteBudget::new("memory", 1 << 30)));
     let (output, batches) = pass.arguments.run_unencoded(rows.clone(), (input, &[]), &control, &memory).unwrap();
     let encoded = pass.arguments.run(rows, input, &control, &memory).unwrap();
-    let arguments = ShardArguments { output, batches };
+    let mut arguments = ShardArguments { output, batches: batches.clone() };
     assert!(partition(pass, &encoded).unwrap() == arguments.partition(pass).unwrap());
-    arguments
+    ShardArguments { batches, ..arguments }
 }
 
 fn argument_rows(arguments: &ShardArguments) -> usize {
