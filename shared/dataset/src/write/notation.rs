@@ -365,7 +365,7 @@ mod tests {
             ("k,v\na,31/01/2025\n", "k,v\na,01/31/2025\n", false),
             ("k,v\na,31/01/2025\n", "k,v\na,2025/01/31\n", true),
             ("k,v\na,10\n", "k;v\na;1,5\n", true),
-            ("k,v\na,x;y\n", "k;v\na;x,y\n", false),
+            ("k,v\na,x;y\n", "k;v\na;x,y\n", true),
             ("k,v,w\na,1,2\n", "k;v;w\na;1;2\n", false),
         ] {
             for (old, new, is_old_release) in [(one, other, false), (other, one, false), (other, one, true)] {

@@ -118,14 +118,14 @@ pub(super) fn entries_of(mut bytes: &[u8]) -> impl Iterator<Item = RunEntry<'_>>
 struct RunSpan {
     /// The byte offset at which the span ends.
     end: usize,
-    /// The offset of the span's first key in [`RunIndex::keys`].
+    /// The offset of the span's first key in [`SpanIndex::keys`].
     key: usize,
     checksum: u64,
 }
 
 /// The index of a run, which always stays in memory.
 #[derive(Debug, Default)]
-pub(super) struct RunIndex {
+pub(super) struct SpanIndex {
     groups: usize,
     spans: Vec<RunSpan>,
     /// The first key of each span, encoded as entries without states.
@@ -135,7 +135,7 @@ pub(super) struct RunIndex {
     has_checksums: bool,
 }
 
-impl RunIndex {
+impl SpanIndex {
     /// Returns the index of a run that goes to a file. Fails as [`Self::extend`] does.
     pub(super) fn with_checksums(run: &[u8]) -> Result<Self, ReduceError> {
         let mut index = Self { has_checksums: true, ..Self::default() };
@@ -192,18 +192,18 @@ enum RunLocation {
 #[derive(Debug)]
 pub(super) struct SortedRun {
     location: RunLocation,
-    index: RunIndex,
+    index: SpanIndex,
 }
 
 impl SortedRun {
     /// Creates a run in memory. Fails unless the bytes are whole entries with ascending keys.
     pub(super) fn new(bytes: Bytes) -> Result<Arc<Self>, ReduceError> {
-        let mut index = RunIndex::default();
+        let mut index = SpanIndex::default();
         index.extend(&bytes)?;
         Ok(Arc::new(Self { location: RunLocation::Memory(bytes), index }))
     }
 
-    pub(super) fn in_file(file: Arc<dyn RunFile>, offset: usize, index: RunIndex) -> Arc<Self> {
+    pub(super) fn in_file(file: Arc<dyn RunFile>, offset: usize, index: SpanIndex) -> Arc<Self> {
         Arc::new(Self { location: RunLocation::File(file, offset), index })
     }
 
@@ -277,12 +277,12 @@ pub(super) struct RunWriter<'a> {
     storage: Option<(&'a dyn RunStorage, usize)>,
     bytes: Vec<u8>,
     file: Option<Box<dyn RunFile>>,
-    index: RunIndex,
+    index: SpanIndex,
 }
 
 impl<'a> RunWriter<'a> {
     pub(super) fn new(storage: Option<(&'a dyn RunStorage, usize)>) -> Self {
-        let index = RunIndex { has_checksums: storage.is_some(), ..RunIndex::default() };
+        let index = SpanIndex { has_checksums: storage.is_some(), ..SpanIndex::default() };
         Self { storage, bytes: Vec::new(), file: None, index }
     }
 

@@ -1,7 +1,7 @@
 //! An external sort of keys with values. Its sorted runs share one file, and are merged in one pass.
 
 use super::exchange::first_entries;
-use super::runs::{RunFile, RunIndex, RunStorage, SortedRun, for_ranges, write_entry};
+use super::runs::{RunFile, RunStorage, SortedRun, SpanIndex, for_ranges, write_entry};
 use crate::ReduceError;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ pub struct EntrySorter {
     file: Box<dyn RunFile>,
     file_bytes: usize,
     /// The offset of each run in the file, and its index.
-    runs: Vec<(usize, RunIndex)>,
+    runs: Vec<(usize, SpanIndex)>,
 }
 
 impl EntrySorter {
@@ -39,7 +39,7 @@ impl EntrySorter {
 
     fn spill(&mut self) -> Result<(), ReduceError> {
         let run = first_entries(&[std::mem::take(&mut self.unsorted).into()], usize::MAX);
-        self.runs.push((self.file_bytes, RunIndex::with_checksums(&run)?));
+        self.runs.push((self.file_bytes, SpanIndex::with_checksums(&run)?));
         self.file_bytes += run.len();
         self.file.append(&run)
     }
