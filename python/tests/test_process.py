@@ -25,9 +25,7 @@ def output_of(code):
 
 def test_forks_under_load():
     command = [sys.executable, Path(__file__).with_name("fork_load.py"), str(FORKS)]
-    # glibc can free thread-local storage twice in a child that was forked while a thread's stack was being reused.
-    environment = os.environ | {"GLIBC_TUNABLES": "glibc.pthread.stack_cache_size=0"}
-    assert subprocess.check_output(command, env=environment, text=True) == f"{FORKS} children succeeded\n"
+    assert subprocess.check_output(command, text=True) == f"{FORKS} children succeeded\n"
 
 
 def test_fork_during_the_first_call():
