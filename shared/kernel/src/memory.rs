@@ -34,7 +34,7 @@ pub trait KeptMemory: std::fmt::Debug + Send + Sync {
 /// not grow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BudgetGrowth {
-    /// The number of concurrent runs, if they are all runs of their jobs. It is 0 for a worker of a cluster.
+    /// The number of concurrent runs in a process that runs whole jobs. It is 0 for a worker of a cluster.
     pub slots: u32,
     /// The size beyond which the budget does not grow.
     pub bytes_max: u64,

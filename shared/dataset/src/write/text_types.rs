@@ -43,7 +43,10 @@ impl DatasetWriter {
     /// Fails if JSON lines would be partitioned by a nested value that is not a column of the job. Its type would not be
     /// recorded, and readers would get strings.
     pub(super) fn check_nested_partitions(&self) -> Result<(), DatasetError> {
-        let dotted = Vec::from_iter(self.splitter.partition_by.iter().filter(|name| name.contains('.')));
+        let is_formula = |name: &String| matches!(&self.spec.kind, JobKind::Map { name: own, .. } if own == name);
+        let is_computed = |name: &String| is_formula(name) || self.spec.set.contains_key(name);
+        let may_be_nested = |name: &&String| name.contains('.') && !is_computed(name);
+        let dotted = Vec::from_iter(self.splitter.partition_by.iter().filter(may_be_nested));
         if self.splitter.format != RowFormat::Ndjson || dotted.is_empty() {
             return Ok(());
         }
