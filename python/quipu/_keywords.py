@@ -191,7 +191,7 @@ class FileOptions(TypedDict, total=False):
     thousands: Annotated[str | None, "The thousands separator of CSV."]
     date_order: Annotated[Literal["dmy", "mdy", "ymd"] | None, "The order of dates such as 01/02/2025."]
     trim: Annotated[bool | None, "Removes blanks around the text cells of CSV or a sheet."]
-    json_key: Annotated[str | None, "The key of a JSON document that holds its rows."]
+    json_key: Annotated[str | None, "The key of a JSON document that holds its rows; '' if each object is a row."]
     encoding: Annotated[str | None, 'The encoding of text, such as "windows-1252" or "auto".']
 
 

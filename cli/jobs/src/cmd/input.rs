@@ -151,7 +151,8 @@ struct DialectArgs {
     #[arg(long)]
     trim: bool,
 
-    /// Key of a JSON document that holds its rows [default: the only one with an array of objects]
+    /// Key of a JSON document that holds its rows, or '' if each object is a row [default: the only one with an array of
+    /// objects]
     #[arg(long, value_name = "KEY")]
     json_key: Option<String>,
 

@@ -3,7 +3,7 @@
 
 use super::frames::ZstdFrames;
 use super::guesses::{LayoutGuesses, split_null_warning};
-use super::json::{JsonRows, is_json_array};
+use super::json::{EnvelopeGuess, JsonRows, is_json_array, is_lines_extension};
 use super::options::TableUse;
 use super::rewrite::rewrite;
 use bzip2::bufread::MultiBzDecoder;
@@ -53,7 +53,8 @@ pub struct Dialect {
     pub date_order: Option<DateOrder>,
     /// Remove the whitespace around string cells, even if the header's names have none around them.
     pub trim: bool,
-    /// The top-level key of a JSON document that holds the array of rows; detected if `None`.
+    /// The top-level key of a JSON document that holds the array of rows; detected if `None`. If it is empty, the
+    /// top-level objects are the rows.
     pub json_key: Option<String>,
     /// The text encoding; if `None`, UTF-8, or UTF-16 if the first bytes show it.
     pub encoding: Option<TextEncoding>,
@@ -78,9 +79,9 @@ pub(super) struct FileFacts<'a> {
 #[derive(Debug)]
 pub(super) enum Arrangement {
     /// A format other than CSV that workers can read without conversion.
-    Native,
+    Native(Option<EnvelopeGuess>),
     Csv(TextLayout),
-    Json(JsonRows),
+    Json(JsonRows, Option<EnvelopeGuess>),
 }
 
 impl Arrangement {
@@ -91,7 +92,12 @@ impl Arrangement {
     /// Returns the uncertain guesses in the detected layout. `head` is the start of the decoded file.
     pub(super) fn guesses(&self, head: &[u8]) -> LayoutGuesses {
         let head = head.strip_prefix(BOM).unwrap_or(head);
-        if let Self::Csv(layout) = self { LayoutGuesses::new(layout, head) } else { LayoutGuesses::default() }
+        match self {
+            Self::Csv(layout) => LayoutGuesses::new(layout, head),
+            Self::Native(guess) | Self::Json(_, guess) => {
+                LayoutGuesses { envelope: guess.clone(), ..Default::default() }
+            }
+        }
     }
 }
 
@@ -262,9 +268,9 @@ impl Dialect {
         }
         let text = head.strip_prefix(BOM).unwrap_or(head);
         Ok(Some(self.arrangement(text, head.len() < HEAD_BYTES, facts)?).filter(|arrangement| match arrangement {
-            Arrangement::Native => true,
+            Arrangement::Native(_) => true,
             Arrangement::Csv(layout) => layout.start == 0 && layout.width.is_none() && !layout.has_padded_quotes,
-            Arrangement::Json(_) => false,
+            Arrangement::Json(..) => false,
         }))
     }
 
@@ -280,17 +286,21 @@ impl Dialect {
             return Err(io::Error::other(format!("it is not a CSV table, and {options} apply only to CSV")));
         }
         let is_named = |name: &str| facts.usage.names(name);
-        let rows = match (format, self.json_key.clone()) {
-            (Some(TableFormat::Ndjson), None) if is_json_array(head) => Some(JsonRows::Array),
-            (Some(TableFormat::Ndjson), None) => {
-                JsonRows::detect(head, matches!(facts.extension, "ndjson" | "jsonl"), &is_named)
+        let (rows, guess) = match (format, self.json_key.as_deref()) {
+            (Some(TableFormat::Ndjson), None | Some("")) if is_json_array(head) => (Some(JsonRows::Array), None),
+            (Some(TableFormat::Ndjson), None) => JsonRows::detect(head, is_lines_extension(facts.extension), &is_named),
+            (Some(TableFormat::Ndjson), Some("")) => (JsonRows::top_level(head), None),
+            (Some(TableFormat::Ndjson), Some(key)) => {
+                (Some(JsonRows::Below { key: key.into(), is_chosen: true }), None)
             }
-            (Some(TableFormat::Ndjson), Some(key)) => Some(JsonRows::Below { key, is_chosen: true }),
             (Some(_), Some(_)) => return Err(io::Error::other("it is not JSON, and --json-key applies only to JSON")),
             (Some(TableFormat::Csv), None) => return Ok(Arrangement::Csv(self.layout(head, is_whole, facts))),
-            _ => None,
+            _ => (None, None),
         };
-        Ok(rows.map_or(Arrangement::Native, Arrangement::Json))
+        Ok(match rows {
+            Some(rows) => Arrangement::Json(rows, guess),
+            None => Arrangement::Native(guess),
+        })
     }
 
     fn layout(&self, head: &[u8], is_whole: bool, facts: &FileFacts<'_>) -> TextLayout {
@@ -372,8 +382,8 @@ impl Dialect {
         let (head, mut text) = with_head(decoded)?;
         let arrangement = self.arrangement(&head, head.len() < HEAD_BYTES, facts)?;
         let is_rewritten = match &arrangement {
-            Arrangement::Native => false,
-            Arrangement::Json(rows) => {
+            Arrangement::Native(_) => false,
+            Arrangement::Json(rows, _) => {
                 if let JsonRows::Below { key, is_chosen: false } = rows {
                     notes.push(format!("its rows are those under the key {key:?}"));
                 }
@@ -399,8 +409,8 @@ impl Dialect {
         let write = move |out: &mut dyn Write| {
             let mut out = BufWriter::with_capacity(HEAD_BYTES, out);
             match arrangement {
-                Arrangement::Native => drop(io::copy(&mut text, &mut out)?),
-                Arrangement::Json(rows) => rows.write_lines(text, &mut out)?,
+                Arrangement::Native(_) => drop(io::copy(&mut text, &mut out)?),
+                Arrangement::Json(rows, _) => rows.write_lines(text, &mut out)?,
                 Arrangement::Csv(layout) => {
                     io::copy(&mut text.by_ref().take(layout.start as u64), &mut io::sink())?;
                     // Empty lines replace the skipped ones, so that the rows keep their line numbers.

@@ -1,5 +1,6 @@
-//! Warnings about the detected header and delimiter of a CSV file, and about options that may be misread.
+//! Warnings about the detected layout of a text file, and about options that may be misread.
 
+use super::json::EnvelopeGuess;
 use quipu_calc::table::{CsvCursor, HeaderDoubt, TextLayout, is_identifier};
 
 /// The maximum number of characters of a line that a warning shows.
@@ -16,6 +17,7 @@ pub(super) struct LayoutGuesses {
     pub(super) title: Option<String>,
     /// The warnings about the guessed header and delimiter, except for the warning about a skipped title.
     pub(super) warnings: Vec<String>,
+    pub(super) envelope: Option<EnvelopeGuess>,
 }
 
 fn count_lines(text: &[u8]) -> usize {
@@ -71,7 +73,7 @@ impl LayoutGuesses {
             format!("the columns are split at {own:?}, but {other:?} fits too; --delimiter {own:?} confirms that, and --delimiter {other:?} takes the other")
         });
         let title = (layout.header_doubt == Some(HeaderDoubt::BelowTitle)).then(|| shown(above));
-        Self { lines_above, title, warnings: header.into_iter().chain(delimiter).collect() }
+        Self { lines_above, title, warnings: header.into_iter().chain(delimiter).collect(), envelope: None }
     }
 }
 

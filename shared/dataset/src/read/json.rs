@@ -2,6 +2,7 @@
 
 use quipu_calc::table::standard_json;
 use serde::de::IgnoredAny;
+use std::collections::HashSet;
 use std::io::{self, BufRead, Write};
 
 /// The maximum number of bytes of a JSON key that are stored. A longer key is assumed not to be a column name.
@@ -26,10 +27,58 @@ pub(super) enum JsonRows {
     },
 }
 
+/// The guess for a file that is one object with an array of objects. It may be an envelope around rows, or one row.
+#[derive(Clone, Debug)]
+pub(super) struct EnvelopeGuess {
+    /// The key of the array.
+    pub(super) key: String,
+    /// Whether the array's elements are taken as the rows.
+    pub(super) is_unwrapped: bool,
+    pub(super) other_keys: Vec<String>,
+    /// A key that the job uses, and that both the object and the array's elements have.
+    pub(super) shared_key: Option<String>,
+}
+
+/// The keys at the start of a file that is one object with an array of objects.
+struct DocumentKeys {
+    /// The key of the first such array.
+    key: String,
+    others: Vec<String>,
+    /// The keys of the array's elements, in lowercase.
+    inner: HashSet<String>,
+}
+
+impl DocumentKeys {
+    fn read(head: &[u8]) -> Option<Self> {
+        let (mut walker, mut first, mut is_in_rows) = (Walker::default(), None, false);
+        let (mut others, mut inner) = (Vec::new(), HashSet::new());
+        for byte in head {
+            let was_over = walker.is_over;
+            match walker.step(*byte) {
+                Token::Blank => {}
+                _ if was_over => return None,
+                Token::Colon if walker.depth == 1 => {
+                    others.push(walker.key());
+                    is_in_rows = false;
+                }
+                Token::Colon if walker.depth == 3 && is_in_rows => _ = inner.insert(walker.inner_key().to_lowercase()),
+                _ if walker.begins_rows && first.is_none() => (first, is_in_rows) = (others.pop(), true),
+                _ => {}
+            }
+        }
+        Some(Self { key: first?, others, inner })
+    }
+}
+
 /// Returns whether the text is a JSON array of objects.
 pub(super) fn is_json_array(head: &[u8]) -> bool {
     let mut characters = head.iter().filter(|byte| !byte.is_ascii_whitespace());
     characters.next() == Some(&b'[') && matches!(characters.next(), Some(b'{' | b']'))
+}
+
+/// Returns whether a lowercase extension declares one object per line.
+pub(super) fn is_lines_extension(extension: &str) -> bool {
+    matches!(extension, "ndjson" | "jsonl")
 }
 
 /// Returns whether the first object continues beyond its first line.
@@ -51,36 +100,41 @@ fn as_line_feed(byte: u8) -> u8 {
 }
 
 impl JsonRows {
+    /// Returns where the rows are if every top-level object of the file that begins with `head` is a row.
+    pub(super) fn top_level(head: &[u8]) -> Option<Self> {
+        Self::detect(head, true, &|_| true).0
+    }
+
     /// Detects where the rows are from `head`, the start of a file that begins with a JSON object. Returns `None` for
     /// ordinary NDJSON. An object on one line counts as a row if `is_lines` says that the file is NDJSON, or if
-    /// `is_named` says that the job uses one of the object's keys.
-    pub(super) fn detect(head: &[u8], is_lines: bool, is_named: &dyn Fn(&str) -> bool) -> Option<Self> {
+    /// `is_named` says that the job uses one of the object's keys. Also returns the guess, if the job does not decide.
+    pub(super) fn detect(
+        head: &[u8],
+        is_lines: bool,
+        is_named: &dyn Fn(&str) -> bool,
+    ) -> (Option<Self>, Option<EnvelopeGuess>) {
         if first_line(head).contains(&b'\r') {
             // Within a value, a carriage return is only a blank.
             let is_one_value = serde_json::from_slice::<IgnoredAny>(&standard_json(first_line(head))).is_ok();
             let head: Vec<u8> = head.iter().map(|byte| as_line_feed(*byte)).collect();
-            return Self::detect(&head, is_lines, is_named).or((!is_one_value).then_some(Self::Returns));
+            let (rows, guess) = Self::detect(&head, is_lines, is_named);
+            return (rows.or((!is_one_value).then_some(Self::Returns)), guess);
         }
         let is_indented = is_indented(head);
         let whole_objects = is_indented.then_some(Self::Objects);
-        if is_lines && !is_indented {
-            return None;
+        let keys = if is_lines && !is_indented { None } else { DocumentKeys::read(head) };
+        let Some(DocumentKeys { key, others, inner }) = keys.filter(|keys| !is_named(&keys.key)) else {
+            return (whole_objects, None);
+        };
+        let (shared, outer): (Vec<_>, Vec<_>) =
+            others.iter().filter(|key| is_named(key)).partition(|key| inner.contains(&key.to_lowercase()));
+        if !is_indented && !outer.is_empty() {
+            return (None, None);
         }
-        let (mut walker, mut first, mut names_key) = (Walker::default(), None, false);
-        for byte in head {
-            let was_over = walker.is_over;
-            match walker.step(*byte) {
-                Token::Blank => {}
-                _ if was_over => return whole_objects,
-                Token::Colon if walker.depth == 1 => names_key |= is_named(&walker.key()),
-                _ if walker.begins_rows => _ = first.get_or_insert_with(|| walker.key()),
-                _ => {}
-            }
-        }
-        match first {
-            Some(key) if !(is_named(&key) || names_key && !is_indented) => Some(Self::Below { key, is_chosen: false }),
-            _ => whole_objects,
-        }
+        let shared_key = shared.first().map(|key| (*key).clone());
+        let is_unwrapped = is_indented || shared_key.is_none();
+        let rows = is_unwrapped.then(|| Self::Below { key: key.clone(), is_chosen: false });
+        (rows, Some(EnvelopeGuess { key, is_unwrapped, other_keys: others, shared_key }))
     }
 
     /// Copies the rows of `source` to `out` as NDJSON, one row per line.
@@ -161,6 +215,8 @@ struct Walker {
     is_escaped: bool,
     /// The last string at depth 1, with its quotes.
     key: Vec<u8>,
+    /// The last string at depth 3, with its quotes.
+    inner_key: Vec<u8>,
     /// The last byte outside strings that is not blank.
     previous: u8,
     /// Whether the last byte opened the first object in an array that is a value of the top-level object.
@@ -174,14 +230,21 @@ impl Walker {
         serde_json::from_slice(&self.key).unwrap_or_default()
     }
 
+    fn inner_key(&self) -> String {
+        serde_json::from_slice(&self.inner_key).unwrap_or_default()
+    }
+
     fn step(&mut self, byte: u8) -> Token {
         self.begins_rows = false;
         if self.is_text || byte == b'"' {
-            if self.depth == 1 && !self.is_text {
-                self.key.clear();
-            }
-            if self.depth == 1 && self.key.len() < KEY_BYTES_MAX {
-                self.key.push(byte);
+            if matches!(self.depth, 1 | 3) {
+                let key = if self.depth == 1 { &mut self.key } else { &mut self.inner_key };
+                if !self.is_text {
+                    key.clear();
+                }
+                if key.len() < KEY_BYTES_MAX {
+                    key.push(byte);
+                }
             }
             self.is_text = !self.is_text || byte != b'"' || self.is_escaped;
             (self.is_escaped, self.previous) = (byte == b'\\' && !self.is_escaped, b'"');

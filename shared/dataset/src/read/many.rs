@@ -1,5 +1,6 @@
 //! Combines files into one table: prunes them by their partitions, and unifies their schemas.
 
+use super::envelopes::{ignored_keys_warning, shared_key_warning};
 use super::find::{FoundTable, find, too_many_files};
 use super::format::format_of_name;
 use super::guesses::title_warning;
@@ -29,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// The number of rows that are sampled from every file, in addition to the first rows of the table.
-const ROWS_OF_EACH: u64 = 100;
+pub(super) const ROWS_OF_EACH: u64 = 100;
 /// Limits on the rows and files that are searched for digits that formulas lose. A larger table is assumed to contain
 /// nonzero nanoseconds.
 pub(super) const SEARCHED_ROWS_MAX: u64 = 1 << 20;
@@ -88,7 +89,11 @@ impl PartReader<'_> {
             (parts.into_iter().map(|(ready, _)| ready).collect(), united)
         };
         let guesses: Vec<_> = parts.iter().map(|ready| (ready.part.name.as_str(), &ready.guesses)).collect();
-        let warnings = warnings.into_iter().chain(title_warning(&guesses));
+        let shared_key = shared_key_warning(&parts);
+        if shared_key.is_none() && files.len() > 1 {
+            advisories.extend(ignored_keys_warning(&parts));
+        }
+        let warnings = warnings.into_iter().chain(title_warning(&guesses)).chain(shared_key);
         inferred.warnings.splice(..0, warnings.map(|text| TableWarning { column: None, text }));
         self.remark_on_times(&parts, &mut inferred)?;
         self.warn_of_merged_keys(&parts, &mut inferred)?;
@@ -395,7 +400,9 @@ impl PartReader<'_> {
             Some(()) => Ok(None),
             None => look(file).inspect_err(|_| *has_failed.get_or_init(|| ())),
         });
-        let mut parts: Vec<_> = looked.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
+        let mut looked: Vec<_> = looked.into_iter().collect::<Result<_, _>>()?;
+        self.settle_envelopes(files, &mut looked)?;
+        let mut parts: Vec<_> = looked.into_iter().flatten().collect();
         let mut lacking = INFER_ROWS_MAX;
         for (ready, inferred) in &mut parts {
             if !inferred.is_whole && inferred.rows_seen < lacking {
@@ -433,7 +440,7 @@ fn is_below(file: &FoundFile, key: &str) -> bool {
 }
 
 /// Returns whether a file can be read twice, unlike a pipe.
-fn may_reread(file: &FoundFile) -> bool {
+pub(super) fn may_reread(file: &FoundFile) -> bool {
     match &file.origin {
         FileOrigin::Stdin => false,
         FileOrigin::Path { path, may_be_link } => !may_be_link || path.is_file(),

@@ -4,6 +4,7 @@ mod copying;
 mod dialect;
 mod differences;
 mod digest;
+mod envelopes;
 mod find;
 mod format;
 mod frames;

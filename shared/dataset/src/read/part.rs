@@ -2,7 +2,7 @@
 //! schema.
 
 use super::copying::{BackgroundCopy, BoundedCopy};
-use super::dialect::{FileFacts, HEAD_BYTES, TextEncoding};
+use super::dialect::{Dialect, FileFacts, HEAD_BYTES, TextEncoding};
 use super::format::{PARQUET, ZIP, detect_format, extension_of};
 use super::guesses::LayoutGuesses;
 use super::options::{ReadOptions, TableUse};
@@ -58,7 +58,7 @@ pub(super) struct ReadyPart {
     pub(super) remarks: Vec<String>,
     /// Warnings about the conversion.
     warnings: Vec<String>,
-    /// The uncertain guesses about the file's header and delimiter.
+    /// The uncertain guesses about the file's layout.
     pub(super) guesses: LayoutGuesses,
     /// The notes and warnings about the sheet, if the file is a spreadsheet.
     pub(super) sheet: Option<SheetFacts>,
@@ -222,6 +222,17 @@ impl<'a> PartReader<'a> {
         values: Vec<Option<String>>,
         may_overlap: bool,
     ) -> Result<ReadyPart, DatasetError> {
+        self.prepare_as(&self.options.dialect, file, values, may_overlap)
+    }
+
+    /// Like [`Self::prepare`], with another dialect than that of the options.
+    pub(super) fn prepare_as(
+        &self,
+        dialect: &Dialect,
+        file: &FoundFile,
+        values: Vec<Option<String>>,
+        may_overlap: bool,
+    ) -> Result<ReadyPart, DatasetError> {
         if self.cancel.is_cancelled() {
             return Err(DatasetError::Cancelled);
         }
@@ -230,7 +241,7 @@ impl<'a> PartReader<'a> {
         let Begun { head, rest, location, local } = self.begin(&file.origin).map_err(read)?;
         let written_delimiter = self.written.delimiter(&name, &head, head.len() < HEAD_BYTES);
         // A decimal separator that the user gives also decides between delimiters, as it does for the table's other files.
-        let decimal = self.options.dialect.numbers().map(|format| format.decimal);
+        let decimal = dialect.numbers().map(|format| format.decimal);
         let written_delimiter = written_delimiter.filter(|delimiter| Some(*delimiter) != decimal);
         let is_written = written_delimiter.is_some();
         let is_workbook = head.starts_with(ZIP);
@@ -278,7 +289,7 @@ impl<'a> PartReader<'a> {
         };
         if let Some((location, _)) = location
             && !is_workbook
-            && let Some(arrangement) = self.options.dialect.in_place(&head, &facts).map_err(data)?
+            && let Some(arrangement) = dialect.in_place(&head, &facts).map_err(data)?
         {
             let ready = ready(
                 TablePart { name, place: location, values, rewritten: false, counted: None },
@@ -308,7 +319,7 @@ impl<'a> PartReader<'a> {
             (source, sheet) = (Box::new(text), Some(found));
         }
         let mut out = self.bounded(&out).map_err(no_copy)?;
-        let dialect = if is_workbook { &self.options.dialect.for_workbook() } else { &self.options.dialect };
+        let dialect = if is_workbook { &dialect.for_workbook() } else { dialect };
         let (made, write) = dialect.begin_copy(source, &facts).map_err(data)?;
         let mut background = if may_overlap && !matches!(dialect.encoding, Some(TextEncoding::Auto)) {
             BackgroundCopy::start(write, out).map_err(data)?
