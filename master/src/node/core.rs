@@ -1,6 +1,7 @@
 //! Second stage of startup: joins the replicated log, starts the dispatcher, and builds the job service.
 
 use super::config::MasterNodeConfig;
+use super::dispatch_thread::DispatchThread;
 use super::error::MasterNodeError;
 use super::storage::{OpenReplica, StorageStage, reload_for_leader};
 use super::tuner::MasterTuner;
@@ -39,6 +40,7 @@ use tokio::sync::mpsc;
 /// A master whose actors run, but which clients and workers cannot reach yet.
 pub(super) struct CoreStage {
     pub(super) service: Arc<MasterService>,
+    pub(super) dispatch: DispatchThread,
     pub(super) tree: NodeTree,
     pub(super) tuner: MasterTuner,
     pub(super) leadership: Leadership,
@@ -76,10 +78,8 @@ impl CoreStage {
             None => None,
         };
         let leadership = log.as_ref().map_or_else(Leadership::alone, |log| log.leadership.clone());
-        let tree = match log {
-            None => NodeTree::Alone(MasterTree::start(args).await?),
-            Some(_) => start_leaders_tree(args, leadership.clone()),
-        };
+        let dispatch = DispatchThread::start().map_err(MasterNodeError::Thread)?;
+        let tree = dispatch.run(start_tree(args, log.is_some().then(|| leadership.clone()))).await?;
 
         let authority = config.link.trust.fingerprint();
         let joined = Arc::new(JoinedWorkers::new(store, Arc::clone(&nodes), authority, &config.limits));
@@ -105,7 +105,7 @@ impl CoreStage {
         let relay = log.as_ref().map(|log| relay_to_leader(log, config)).transpose()?;
         service.nodes.follow(node_id.clone(), leadership.clone());
         let notifier = webhook_notifier(&service, webhooks, &leadership, config);
-        Ok(Self { service, tree, tuner, leadership, log, relay, joined, notifier, audit, expulsions })
+        Ok(Self { service, dispatch, tree, tuner, leadership, log, relay, joined, notifier, audit, expulsions })
     }
 }
 
@@ -153,13 +153,14 @@ fn dispatcher_args(opener: JobOpener, jobs: Arc<JobTable>, config: &MasterNodeCo
     }
 }
 
-/// Starts a supervisor that runs the dispatcher only while this master leads.
-fn start_leaders_tree(args: DispatcherArgs, leadership: Leadership) -> NodeTree {
+/// Starts the dispatcher's supervisor. With the `leadership` of a replicated log, it runs only while this master leads.
+async fn start_tree(args: DispatcherArgs, leadership: Option<Leadership>) -> Result<NodeTree, ractor::SpawnErr> {
+    let Some(leadership) = leadership else { return MasterTree::start(args).await.map(NodeTree::Alone) };
     let store = Arc::clone(&args.opener.store);
     let ledger = Arc::clone(&args.opener.ledger);
     let jobs = Arc::clone(&args.jobs);
     let before_leading = Box::new(move || reload_for_leader(&store, &ledger, &jobs));
-    NodeTree::Shared(LeadersTree::start(args, leadership, before_leading))
+    Ok(NodeTree::Shared(LeadersTree::start(args, leadership, before_leading)))
 }
 
 fn register_collectors(service: &MasterService, log: Option<&SharedLog>, config: &MasterNodeConfig) {

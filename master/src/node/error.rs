@@ -19,6 +19,8 @@ pub enum MasterNodeError {
     Store(#[from] StoreError),
     #[error("start the master's actors: {0}")]
     Spawn(#[from] ractor::SpawnErr),
+    #[error("start the dispatcher's thread: {0}")]
+    Thread(std::io::Error),
     /// Two masters with separate stores would compete for the same workers.
     #[error("master {0} already runs in this cluster, with a separate store")]
     Conflict(ConflictingMaster),

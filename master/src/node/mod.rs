@@ -10,6 +10,7 @@
 
 mod config;
 mod core;
+mod dispatch_thread;
 mod error;
 mod gossip;
 mod network;

@@ -2,6 +2,7 @@
 
 use super::config::MasterNodeConfig;
 use super::core::CoreStage;
+use super::dispatch_thread::DispatchThread;
 use super::error::MasterNodeError;
 use super::gossip::follow_gossip;
 use super::pump::pump;
@@ -32,17 +33,19 @@ pub(super) struct NetworkStage {
     http_stop: CancellationToken,
     http_task: JoinHandle<()>,
     tasks: Vec<JoinHandle<()>>,
+    dispatch: DispatchThread,
 }
 
 impl NetworkStage {
     pub(super) async fn start(core: CoreStage, config: MasterNodeConfig) -> Result<Self, MasterNodeError> {
         let metrics = Arc::clone(&config.http.metrics);
         let link_config = link_config(&core, config.link);
-        let CoreStage { service, tree, tuner, leadership, log, relay, notifier, audit, expulsions, .. } = core;
+        let CoreStage { service, dispatch, tree, tuner, leadership, log, relay, notifier, audit, expulsions, .. } =
+            core;
         let store = Arc::clone(&service.opener.store);
         let nodes = Arc::clone(&service.nodes);
 
-        let (link, rpc_addr) = MasterLink::start(config.rpc, link_config).await?;
+        let (link, rpc_addr) = dispatch.run(MasterLink::start(config.rpc, link_config)).await?;
         let link = Arc::new(link);
         metrics.add(LinkCollector { link: Arc::downgrade(&link) });
 
@@ -73,13 +76,15 @@ impl NetworkStage {
         if let Some(conflict) = conflict {
             // Stop the master before returning: its store may be discarded, so nothing may write to it afterwards.
             let tasks = Vec::new();
-            Self { tuner, gossip, link, rpc_addr, tree, log, http_addr, http_stop, http_task, tasks }.stop().await;
+            Self { tuner, gossip, link, rpc_addr, tree, log, http_addr, http_stop, http_task, tasks, dispatch }
+                .stop()
+                .await;
             return Err(MasterNodeError::Conflict(conflict));
         }
 
         let messages_per_s_max = config.limits.worker_messages_per_s_max;
         let mut tasks = vec![
-            tasks::spawn(pump(
+            dispatch.spawn(pump(
                 Arc::clone(&link),
                 tree.dispatcher(),
                 leadership.clone(),
@@ -95,7 +100,7 @@ impl NetworkStage {
         if let Some(notifier) = notifier {
             tasks.push(tasks::spawn(notifier.run()));
         }
-        Ok(Self { tuner, gossip, link, rpc_addr, tree, log, http_addr, http_stop, http_task, tasks })
+        Ok(Self { tuner, gossip, link, rpc_addr, tree, log, http_addr, http_stop, http_task, tasks, dispatch })
     }
 
     /// Hands over leadership, leaves the cluster, and stops the actors, the HTTP server and the links, in that order.
@@ -113,6 +118,7 @@ impl NetworkStage {
         for task in self.tasks {
             task.abort();
         }
+        drop(self.dispatch);
         tracing::info!("stopped");
     }
 }
