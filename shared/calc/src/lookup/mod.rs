@@ -260,6 +260,9 @@ pub fn with_lookup_options(name: &str, message: &str) -> String {
     // Suggest `--null` instead of `--on-error`, which does not apply to the rows of a lookup's table.
     let message = message.replace("--on-error null reads the others", "--null TEXT,.. reads the others");
     let message = message.replace("--no-header", &format!("--lookup-option {name}.no-header"));
+    let message = ['"', '\''].iter().fold(message, |message, quote| {
+        message.replace(&format!("--json-key {quote}"), &format!("--lookup-option {name}.json-key={quote}"))
+    });
     ["skip-lines", "skip-footer", "delimiter", "quote", "names"].iter().fold(message, |message, option| {
         message.replace(&format!("--{option} "), &format!("--lookup-option {name}.{option}="))
     })

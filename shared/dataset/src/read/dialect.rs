@@ -73,6 +73,8 @@ pub(super) struct FileFacts<'a> {
     /// because removing it would need a copy.
     pub(super) avoids_copy: bool,
     pub(super) usage: &'a TableUse,
+    /// Returns whether a directory of the file's path gives the column of this name.
+    pub(super) is_partition: &'a dyn Fn(&str) -> bool,
 }
 
 /// How the rows are arranged in a decoded file.
@@ -285,7 +287,7 @@ impl Dialect {
                 "--no-header, --names, --skip-footer, --comment, --quote, --pad, --null, --decimal and --thousands";
             return Err(io::Error::other(format!("it is not a CSV table, and {options} apply only to CSV")));
         }
-        let is_named = |name: &str| facts.usage.names(name);
+        let is_named = |name: &str| facts.usage.names(name) && !(facts.is_partition)(name);
         let (rows, guess) = match (format, self.json_key.as_deref()) {
             (Some(TableFormat::Ndjson), None | Some("")) if is_json_array(head) => (Some(JsonRows::Array), None),
             (Some(TableFormat::Ndjson), None) => JsonRows::detect(head, is_lines_extension(facts.extension), &is_named),
@@ -531,8 +533,15 @@ mod tests {
     fn copied(options: &str, bytes: &[u8]) -> Result<String, String> {
         let format = |head: &[u8]| Some(if head.starts_with(b"{") { TableFormat::Ndjson } else { TableFormat::Csv });
         let (usage, mut text) = (&TableUse::default(), Vec::new());
-        let facts =
-            FileFacts { format: &format, delimiter: None, is_written: false, extension: "", avoids_copy: false, usage };
+        let facts = FileFacts {
+            format: &format,
+            delimiter: None,
+            is_written: false,
+            extension: "",
+            avoids_copy: false,
+            usage,
+            is_partition: &|_| false,
+        };
         dialect(options)
             .begin_copy(bytes, &facts)
             .and_then(|(_, write)| write(&mut text))

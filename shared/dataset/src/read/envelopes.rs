@@ -6,12 +6,13 @@
 use super::dialect::Dialect;
 use super::format::extension_of;
 use super::json::{EnvelopeGuess, is_lines_extension};
-use super::many::{InferredPart, ROWS_OF_EACH, Valued, may_reread};
+use super::many::{InferredPart, ROWS_OF_EACH, Valued, is_below, may_reread};
 use super::part::{PartReader, ReadyPart};
 use crate::error::DatasetError;
-use quipu_calc::table::Inferred;
-use quipu_spec::job::TableFormat;
+use quipu_calc::table::{Inferred, TableWarning};
+use quipu_spec::job::{TableColumn, TableFormat};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 fn envelope(part: &ReadyPart) -> Option<&EnvelopeGuess> {
     part.guesses.envelope.as_ref()
@@ -33,50 +34,100 @@ fn keeps_key((ready, own): &InferredPart, key: &str) -> bool {
     }
 }
 
+/// What a file shows that has, at its top level, the key under which another file has an array of objects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Evidence {
+    /// The file is JSON lines, so the documents are rows too.
+    Lines,
+    /// The job names a key that only this file's top level has, so the documents are rows.
+    NamedKey,
+    /// The file is an envelope without rows.
+    EmptyPage,
+    Unclear,
+}
+
 impl PartReader<'_> {
-    /// Makes the guesses of all files agree. `parts` has an entry for each of `files`, which is `None` for an empty one.
+    /// Makes the guesses of all files agree, or warns. `parts` has an entry for each of `files`, which is `None` for an
+    /// empty one.
     pub(super) fn settle_envelopes(
         &self,
         files: &[Valued],
         parts: &mut [Option<InferredPart>],
     ) -> Result<(), DatasetError> {
+        let guessed = parts.iter().flatten().filter_map(|(ready, own)| Some((envelope(ready)?, &**own)));
         // If the array's elements have its key too, that key in another file's rows proves nothing.
-        let guessed = parts.iter().flatten().filter_map(|(ready, own)| Some((envelope(ready)?, own)));
         let guessed = guessed.filter(|(guess, own)| !(guess.is_unwrapped && has_column(own, &guess.key)));
-        let guessed = BTreeMap::from_iter(guessed.map(|(guess, own)| ((&guess.key, guess.is_unwrapped), own)));
-
-        let (mut empty_pages, mut are_rows, mut is_proven) = (Vec::new(), false, false);
-        for ((key, has_rows), rows) in guessed {
+        let distinct = BTreeMap::from_iter(guessed.map(|own @ (guess, _)| ((&guess.key, guess.is_unwrapped), own)));
+        let mut found = Vec::new();
+        for (guess, rows) in distinct.into_values() {
             for (index, part) in parts.iter().enumerate() {
-                let Some(part) = part.as_ref().filter(|part| keeps_key(part, key)) else { continue };
-                if has_rows && self.is_empty_page(&files[index], part, key, rows) {
-                    empty_pages.push(index);
-                } else {
-                    are_rows = true;
-                    is_proven |= !is_unwrapped(&part.0) && part.1.rows_seen > 1;
+                let part = part.as_ref().filter(|part| keeps_key(part, &guess.key));
+                let evidence = part.and_then(|part| self.evidence(&files[index], part, guess, rows));
+                found.extend(evidence.map(|evidence| (evidence, index, guess.key.clone())));
+            }
+        }
+        let first = |wanted| found.iter().find(|(evidence, ..)| *evidence == wanted);
+        let has_lines = first(Evidence::Lines).is_some();
+        if has_lines || first(Evidence::NamedKey).is_some() {
+            for (file, part) in files.iter().zip(parts) {
+                match part {
+                    Some((ready, _)) if is_unwrapped(ready) => *part = self.read_under(file, "")?,
+                    Some((ready, _)) if has_lines => ready.guesses.envelope = None,
+                    _ => {}
                 }
             }
-        }
-        if !are_rows {
-            empty_pages.into_iter().for_each(|index| parts[index] = None);
             return Ok(());
         }
-        for (file, part) in files.iter().zip(parts) {
-            match part {
-                Some((ready, _)) if is_unwrapped(ready) => *part = self.read_under(file, "")?,
-                Some((ready, _)) if is_proven => ready.guesses.envelope = None,
-                _ => {}
-            }
+        for (_, index, _) in found.iter().filter(|(evidence, ..)| *evidence == Evidence::EmptyPage) {
+            parts[*index] = None;
+        }
+        let mut unclear = found.iter().filter(|(evidence, ..)| *evidence == Evidence::Unclear);
+        if let Some((_, index, key)) = unclear.find(|(_, index, _)| parts[*index].is_some())
+            && let Some((ready, own)) = &mut parts[*index]
+        {
+            let reading = match envelope(ready).filter(|guess| guess.is_unwrapped) {
+                Some(guess) => format!("its rows are those under {:?}", guess.key),
+                None => "it is one row".to_owned(),
+            };
+            let text = format!(
+                "{reading}, but other files have their rows under {key:?}; --json-key {key:?} reads those in every file, \
+                 and --json-key '' reads each file as one row"
+            );
+            // The file may be inferred again, from more rows.
+            ready.guesses.warnings.push(text.clone());
+            Arc::make_mut(own).warnings.push(TableWarning { column: None, text });
         }
         Ok(())
     }
 
-    /// Returns whether a file is one object with an empty array under `key`, which other files have their `rows` under.
-    fn is_empty_page(&self, file: &Valued, (_, own): &InferredPart, key: &str, rows: &Inferred) -> bool {
-        own.rows_seen == 1
-            && !is_lines_extension(&extension_of(&file.0.name))
-            && own.schema.columns.iter().all(|column| !self.is_named(column) || has_column(rows, &column.name))
-            && matches!(self.read_under(file, key), Ok(None))
+    /// Weighs a file that has the key of `guess` at its top level. `rows` are those of the file that `guess` is about.
+    fn evidence(
+        &self,
+        file: &Valued,
+        (ready, own): &InferredPart,
+        guess: &EnvelopeGuess,
+        rows: &Inferred,
+    ) -> Option<Evidence> {
+        let is_own_key = |column: &TableColumn| {
+            let name = &column.name;
+            self.is_named(column)
+                && !has_column(rows, name)
+                && !guess.other_keys.contains(name)
+                && !is_below(&file.0, name)
+        };
+        if is_unwrapped(ready) {
+            guess.is_unwrapped.then_some(Evidence::Unclear)
+        } else if own.rows_seen > 1 || is_lines_extension(&extension_of(&file.0.name)) {
+            Some(Evidence::Lines)
+        } else if !guess.is_unwrapped {
+            None
+        } else if own.schema.columns.iter().any(is_own_key) {
+            Some(Evidence::NamedKey)
+        } else if matches!(self.read_under(file, &guess.key), Ok(None)) {
+            Some(Evidence::EmptyPage)
+        } else {
+            Some(Evidence::Unclear)
+        }
     }
 
     /// Prepares a file again, as with `--json-key key`. Returns `None` if it has no rows.

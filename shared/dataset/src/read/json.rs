@@ -146,7 +146,7 @@ impl JsonRows {
             Self::Below { .. } => (2, "object"),
         };
         let (mut walker, mut is_in_rows, mut is_found) = (Walker::default(), rows_depth == 0, false);
-        let (mut keys_with_rows, mut last) = (Vec::new(), Token::Blank);
+        let (mut keys_with_rows, mut last, mut has_null) = (Vec::new(), Token::Blank, false);
         for byte in source.bytes() {
             let (byte, before, was_over) = (byte?, walker.depth, walker.is_over);
             let (previous, token) = (walker.previous, walker.step(byte));
@@ -157,7 +157,12 @@ impl JsonRows {
             match token {
                 Token::Blank => {}
                 _ if was_over && rows_depth > 0 => {
-                    return Err(io::Error::other(format!("the file has data after the end of the JSON {what}")));
+                    let hint = if what == "object" { "; if each object is a row, give --json-key ''" } else { "" };
+                    return Err(io::Error::other(format!("the file has data after the end of the JSON {what}{hint}")));
+                }
+                // A null in place of the array means no rows.
+                Token::Other if (before, previous, byte) == (1, b':', b'n') && rows_depth == 2 => {
+                    has_null |= matches!(self, Self::Below { key, .. } if *key == walker.key());
                 }
                 Token::Open if byte == b'[' && walker.depth == rows_depth => {
                     is_in_rows = !matches!(self, Self::Below { key, .. } if *key != walker.key());
@@ -186,8 +191,9 @@ impl JsonRows {
             _ if walker.depth > 0 => Err(io::Error::other(format!(
                 "the JSON {what} has no end; the file is cut off, or a bracket or quote is missing"
             ))),
-            Self::Below { key, .. } if !is_found => {
-                Err(io::Error::other(format!("it has no array under {key:?}; --json-key takes one of: {keys}")))
+            Self::Below { key, .. } if !is_found && !has_null => {
+                let choice = if keys.is_empty() { String::new() } else { format!("; --json-key takes one of: {keys}") };
+                Err(io::Error::other(format!("it has no array under {key:?}{choice}")))
             }
             Self::Below { is_chosen: false, .. } if keys_with_rows.len() > 1 => {
                 Err(io::Error::other(format!("it has rows under several keys; --json-key takes one of: {keys}")))

@@ -7,6 +7,7 @@ use super::guesses::title_warning;
 use super::part::{PartReader, ReadyPart};
 use super::path_columns::holds;
 use super::pattern::{FileOrigin, FoundFile};
+use super::sheet::differing_sheets_warning;
 use super::versions::DatasetVersion;
 use super::written::{keep_misread_as_text, restore_types};
 use crate::dir::WrittenTypes;
@@ -93,7 +94,10 @@ impl PartReader<'_> {
         if shared_key.is_none() && files.len() > 1 {
             advisories.extend(ignored_keys_warning(&parts));
         }
-        let warnings = warnings.into_iter().chain(title_warning(&guesses)).chain(shared_key);
+        let sheets: Vec<_> =
+            parts.iter().filter_map(|ready| Some((ready.part.name.as_str(), ready.sheet.as_ref()?))).collect();
+        let guessed = [title_warning(&guesses), shared_key, differing_sheets_warning(&sheets)];
+        let warnings = warnings.into_iter().chain(guessed.into_iter().flatten());
         inferred.warnings.splice(..0, warnings.map(|text| TableWarning { column: None, text }));
         self.remark_on_times(&parts, &mut inferred)?;
         self.warn_of_merged_keys(&parts, &mut inferred)?;
@@ -435,7 +439,7 @@ fn repeated_file(parts: &[ReadyPart]) -> Option<String> {
 }
 
 /// Returns whether the file's path has a partition directory with this key, in any letter case.
-fn is_below(file: &FoundFile, key: &str) -> bool {
+pub(super) fn is_below(file: &FoundFile, key: &str) -> bool {
     file.is_below(key) || file.partitions().iter().any(|(own, _)| same_name(own, key))
 }
 

@@ -5,6 +5,7 @@ use super::copying::{BackgroundCopy, BoundedCopy};
 use super::dialect::{Dialect, FileFacts, HEAD_BYTES, TextEncoding};
 use super::format::{PARQUET, ZIP, detect_format, extension_of};
 use super::guesses::LayoutGuesses;
+use super::many::is_below;
 use super::options::{ReadOptions, TableUse};
 use super::pattern::{FileOrigin, FoundFile};
 use super::sheet::{SheetFacts, sheet_to_csv};
@@ -255,6 +256,7 @@ impl<'a> PartReader<'a> {
             if is_workbook || is_written { Ok(TableFormat::Csv) } else { self.format(&file.name, &extension, head) }
         };
         let bytes = location.as_ref().map_or(0, |(_, bytes)| *bytes);
+        let has_partitions = values.len() > usize::from(self.options.file_column.is_some());
         let facts = FileFacts {
             format: &|head| format(head).ok(),
             delimiter: if is_workbook { Some(b',') } else { self.options.delimiter.or(written_delimiter) },
@@ -262,6 +264,7 @@ impl<'a> PartReader<'a> {
             extension: &extension,
             avoids_copy: self.options.shared || bytes > TIDIED_BYTES_MAX,
             usage: &self.options.usage,
+            is_partition: &|name| has_partitions && is_below(file, name),
         };
         let real_path = location.as_ref().and_then(|(place, _)| match place {
             PartLocation::Shared { path, .. } => Some(path.clone()),

@@ -27,6 +27,10 @@ pub(super) struct SheetFacts {
     /// A message that names the sheet that was read and the other sheets. It is set only if there are several sheets
     /// and the user chose none.
     pub(super) choice: Option<String>,
+    /// The name of the sheet that was read.
+    name: String,
+    /// The names of the other visible sheets, if the user chose none.
+    other_names: Vec<String>,
     /// Warnings about numeric cells that are merged over several rows, keyed by the column's index in the CSV.
     pub(super) merged_numbers: BTreeMap<usize, String>,
 }
@@ -103,6 +107,9 @@ fn first_with_values(
     };
     for (tried, (index, sheet)) in candidates.iter().enumerate() {
         let Some((mut facts, columns)) = convert(*index, &sheet.name)? else { continue };
+        facts.name.clone_from(&sheet.name);
+        facts.other_names =
+            candidates.iter().filter(|(other, _)| other != index).map(|(_, other)| other.name.clone()).collect();
         let read = format!("its sheet {:?} is read", sheet.name);
         facts.choice = (wanted.is_none() && worksheets().count() > 1).then(|| format!("{read}; {choice}"));
         if columns == 1 && tried + 1 < candidates.len() {
@@ -116,6 +123,19 @@ fn first_with_values(
         Some(text) => format!("its sheet {text:?} is empty; {choice}"),
         None => format!("it has no visible sheet with values; {choice}"),
     }))
+}
+
+/// Returns a warning if one of a table's `files` has a sheet of the name that is read in another, but gives other rows.
+pub(super) fn differing_sheets_warning(files: &[(&str, &SheetFacts)]) -> Option<String> {
+    let read = BTreeMap::from_iter(files.iter().rev().map(|(file, sheet)| (sheet.name.as_str(), file)));
+    files.iter().find_map(|(file, sheet)| {
+        let (name, other) = sheet.other_names.iter().find_map(|name| read.get_key_value(name.as_str()))?;
+        let own = &sheet.name;
+        Some(format!(
+            "the sheet {own:?} of {file} is read, but {name:?} of {other}; --sheet with a name or a number selects the \
+             same sheet in every file"
+        ))
+    })
 }
 
 /// Formats a cell position as a spreadsheet reference such as `C2`.
