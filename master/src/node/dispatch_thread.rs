@@ -1,8 +1,8 @@
 //! The thread that runs the dispatcher and the links to workers.
 //!
 //! A worker's message passes through a chain of tasks, each of which wakes the next. On a runtime with several threads,
-//! that also wakes idle threads, which costs about as much as the dispatcher's own work. A thread of its own also keeps
-//! leases, requests and gossip from delaying each other.
+//! that also wakes idle threads, which costs CPU time and gains nothing. A thread of its own also keeps leases,
+//! requests and gossip from delaying each other.
 
 use quipu_net::tasks;
 use std::{io, panic};

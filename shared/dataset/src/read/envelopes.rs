@@ -26,11 +26,12 @@ fn has_column(part: &Inferred, name: &str) -> bool {
     part.schema.columns.iter().any(|column| column.name == name)
 }
 
-/// Returns whether a JSON file has `key` at its top level, and takes its rows from elsewhere.
-fn keeps_key((ready, own): &InferredPart, key: &str) -> bool {
+/// Returns the keys at the top level of a JSON file, except one that it takes its rows from.
+fn top_keys((ready, own): &InferredPart) -> Vec<&String> {
     match envelope(ready) {
-        Some(guess) if guess.is_unwrapped => guess.other_keys.iter().any(|other| other == key),
-        _ => own.schema.format == TableFormat::Ndjson && has_column(own, key),
+        Some(guess) if guess.is_unwrapped => guess.other_keys.iter().collect(),
+        _ if own.schema.format == TableFormat::Ndjson => own.schema.columns.iter().map(|column| &column.name).collect(),
+        _ => Vec::new(),
     }
 }
 
@@ -59,16 +60,18 @@ impl PartReader<'_> {
         let guessed = guessed.filter(|(guess, own)| !(guess.is_unwrapped && has_column(own, &guess.key)));
         let distinct = BTreeMap::from_iter(guessed.map(|own @ (guess, _)| ((&guess.key, guess.is_unwrapped), own)));
         let mut found = Vec::new();
-        for (guess, rows) in distinct.into_values() {
-            for (index, part) in parts.iter().enumerate() {
-                let part = part.as_ref().filter(|part| keeps_key(part, &guess.key));
-                let evidence = part.and_then(|part| self.evidence(&files[index], part, guess, rows));
+        for (index, part) in parts.iter().enumerate() {
+            let Some(part) = part else { continue };
+            for (_, (guess, rows)) in
+                top_keys(part).into_iter().flat_map(|key| distinct.range((key, false)..=(key, true)))
+            {
+                let evidence = self.evidence(&files[index], part, guess, rows);
                 found.extend(evidence.map(|evidence| (evidence, index, guess.key.clone())));
             }
         }
-        let first = |wanted| found.iter().find(|(evidence, ..)| *evidence == wanted);
-        let has_lines = first(Evidence::Lines).is_some();
-        if has_lines || first(Evidence::NamedKey).is_some() {
+        let has = |wanted| found.iter().any(|(evidence, ..)| *evidence == wanted);
+        let has_lines = has(Evidence::Lines);
+        if has_lines || has(Evidence::NamedKey) {
             for (file, part) in files.iter().zip(parts) {
                 match part {
                     Some((ready, _)) if is_unwrapped(ready) => *part = self.read_under(file, "")?,
