@@ -291,7 +291,7 @@ impl Dialect {
         let (rows, guess) = match (format, self.json_key.as_deref()) {
             (Some(TableFormat::Ndjson), None | Some("")) if is_json_array(head) => (Some(JsonRows::Array), None),
             (Some(TableFormat::Ndjson), None) => JsonRows::detect(head, is_lines_extension(facts.extension), &is_named),
-            (Some(TableFormat::Ndjson), Some("")) => (JsonRows::top_level(head), None),
+            (Some(TableFormat::Ndjson), Some("")) => (JsonRows::for_empty_key(head), None),
             (Some(TableFormat::Ndjson), Some(key)) => {
                 (Some(JsonRows::Below { key: key.into(), is_chosen: true }), None)
             }

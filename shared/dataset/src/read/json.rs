@@ -76,6 +76,21 @@ pub(super) fn is_json_array(head: &[u8]) -> bool {
     characters.next() == Some(&b'[') && matches!(characters.next(), Some(b'{' | b']'))
 }
 
+/// Returns whether the text begins a single object that has an array under the key `""`.
+fn has_array_under_empty_key(head: &[u8]) -> bool {
+    let (mut walker, mut is_found) = (Walker::default(), false);
+    for byte in head {
+        let was_over = walker.is_over;
+        match walker.step(*byte) {
+            Token::Blank => {}
+            _ if was_over => return false,
+            Token::Open => is_found |= (*byte, walker.depth) == (b'[', 2) && walker.key == b"\"\"",
+            _ => {}
+        }
+    }
+    is_found
+}
+
 /// Returns whether a lowercase extension declares one object per line.
 pub(super) fn is_lines_extension(extension: &str) -> bool {
     matches!(extension, "ndjson" | "jsonl")
@@ -100,8 +115,12 @@ fn as_line_feed(byte: u8) -> u8 {
 }
 
 impl JsonRows {
-    /// Returns where the rows are if every top-level object of the file that begins with `head` is a row.
-    pub(super) fn top_level(head: &[u8]) -> Option<Self> {
+    /// Returns where the rows are with an empty `--json-key`: under that key if the document that begins with `head` has
+    /// an array there, and otherwise at the top level.
+    pub(super) fn for_empty_key(head: &[u8]) -> Option<Self> {
+        if has_array_under_empty_key(head) {
+            return Some(Self::Below { key: String::new(), is_chosen: true });
+        }
         Self::detect(head, true, &|_| true).0
     }
 
