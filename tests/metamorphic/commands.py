@@ -7,7 +7,7 @@ from datetime import date
 from decimal import Decimal
 
 from .options import Job
-from .tables import DECLARED, TYPES, delimiter_of, file_bytes, parquet_parts, separators_of, table_of
+from .tables import DECLARED, TYPES, delimiter_of, file_bytes, json_key_of, parquet_parts, separators_of, table_of
 
 FORMULAS = ["{price} * {qty}", "{price} + 1.5", "coalesce({price}, 0.5) * 2", 'if({g} == "a", {price}, 0.0)']
 FORMULAS += ["{price} * for(step, 4, (), step < {qty})", "integrate(node, 0, {qty}, node + {price})"]
@@ -84,7 +84,6 @@ FIXED = {
     "--null": "NA",
     "--encoding": "windows-1252",
     "--date-order": "dmy",
-    "--json-key": "rows",
     "--as": "y",
     "--var": "k=3",
     "--let": "half={price} / 2.0",
@@ -320,6 +319,8 @@ def command_of(job: Job) -> Command:
                     add(option, f"{headers[name]}={NULL_VALUES[name][0]}")
             case "--input-format":
                 add(option, job.input)
+            case "--json-key":
+                add(option, json_key_of(job))
             case "--delimiter":
                 add(option, delimiter_of(job))
             case "--types":

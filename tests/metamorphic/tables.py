@@ -218,7 +218,16 @@ def json_bytes(job: Job, headers: dict[str, str], rows: list[Row]) -> bytes:
     if job.input == "ndjson":
         return encoded(job, "".join(f"{line}\n" for line in objects))
     array = "[" + ",\n".join(objects) + "]"
-    return encoded(job, f'{{"other":[{{"a":1}}],"rows":{array}}}' if "--json-key" in job else array)
+    if "--json-key" not in job:
+        return encoded(job, array)
+    if json_key_of(job):
+        return encoded(job, f'{{"other":[{{"a":1}}],"rows":{array}}}')
+    titles = "title\n" * len(TITLES) if "--skip-lines" in job else ""
+    return encoded(job, titles + "".join(f"{{\n{line[1:]}\n" for line in objects))
+
+
+def json_key_of(job: Job) -> str:
+    return job.random("--json-key").choice(["rows", ""])
 
 
 def xlsx_bytes(job: Job, headers: dict[str, str], rows: list[Row]) -> bytes:
