@@ -218,6 +218,8 @@ pub(super) struct Evidence {
     pub(super) dates: [DateTally; 2],
     /// The number of dates and timestamps in ISO 8601 format, with or without an offset.
     pub(super) iso_moments: u64,
+    /// The number of dates and timestamps of any kind, in either order of day and month.
+    pub(super) moments: u64,
     /// An example of a date or timestamp that is not in ISO 8601 format.
     pub(super) written: First,
     /// Whether the value of some date depends on whether the day or the month comes first.
@@ -455,10 +457,11 @@ impl Evidence {
         let written = if iso.is_none() { WrittenMoment::parse(text) } else { None };
         let kind = iso.or(written.map(|moment| moment.kind));
         self.has_offsets |= kind == Some(MomentKind::Absolute) && !is_utc(text);
-        let given_order = self.given_order(rules);
+        let (given_order, mut is_moment) = (self.given_order(rules), iso.is_some());
         for (tally, order) in self.dates.iter_mut().zip([DateOrder::Dmy, DateOrder::Mdy]) {
             let written = written.filter(|moment| moment.microseconds(given_order.unwrap_or(order)).is_some());
             if let Some(moment) = written {
+                is_moment = true;
                 self.written.offer(cell);
                 self.needs_order |= moment.needs_order();
                 self.has_short_years |= moment.has_short_year();
@@ -467,6 +470,7 @@ impl Evidence {
                 tally.first_other.offer(cell);
             }
         }
+        self.moments += u64::from(is_moment);
     }
 
     /// Merges in the statistics of the same column from a later file, whose name is `file`.
@@ -494,6 +498,7 @@ impl Evidence {
             }
         }
         self.iso_moments += later.iso_moments;
+        self.moments += later.moments;
         self.written.merge(&later.written, file);
         self.needs_order |= later.needs_order;
         self.has_short_years |= later.has_short_years;

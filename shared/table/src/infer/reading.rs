@@ -384,7 +384,11 @@ impl Settled<'_> {
             let has_null_word =
                 tally.first_text.get().into_iter().chain(dates.first_other.get()).any(|text| is_null_word(&text.cell));
             let is_picked = has_null_word && ColumnRole::Picked.applies(&self.rules.roles, &reading.column);
-            if is_likely_wrong && (is_picked || self.rules.calculates(&reading.column).unwrap_or(true)) {
+            // As text, one time may have two keys, and two days one key.
+            let is_key = seen.moments == filled
+                && dates.count < filled
+                && ColumnRole::Key.applies(&self.rules.roles, &reading.column);
+            if is_key || is_likely_wrong && (is_picked || self.rules.calculates(&reading.column).unwrap_or(true)) {
                 reading.warning = Some(text);
             } else {
                 reading.note = Some(text);
@@ -447,6 +451,18 @@ fn why_string(
         return Some((
             format!(
                 "{cell}, and no date shows whether the day or the month comes first; give --date-order dmy or mdy, or use date_parse({name}, \"%d/%m/%Y\")"
+            ),
+            true,
+        ));
+    }
+    if let [Some(month_first), Some(day_first)] = seen.dates.each_ref().map(|tally| tally.first_other.get())
+        && seen.moments == filled
+        && day_first.cell != month_first.cell
+    {
+        let (day_first, month_first) = (day_first.cited(), month_first.cited());
+        return Some((
+            format!(
+                "its dates have different formats: {day_first}, and {month_first}; correct them, or confirm the text with --types {name}=string"
             ),
             true,
         ));

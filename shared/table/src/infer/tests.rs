@@ -128,7 +128,7 @@ fn number_and_date_formats_are_inferred_only_if_unambiguous() {
         ("a;b\n192.168.100.200;555 123 456\n", "a:string b:string", ""),
         ("a;b\n01/02/2025;31/01/2025\n", "a:date b:date", ""),
         ("a;b\n01/02/2025;2025/01/31\n", "a:string b:date", "--date-order"),
-        ("a;b\n13/02/2025;x\n02/13/2025;y\n", "a:string b:string", "1 of 2 cells are dates"),
+        ("a;b\n13/02/2025;x\n02/13/2025;y\n", "a:string b:string", "its dates have different formats"),
         ("a;b\n1/31/25;1.2.10\n", "a:date b:string", "two-digit years"),
         ("a;b\n$1.50;x\n", "a:string b:string", "number(a)"),
         ("a;b\nx ;1\nx;2\n", "a:string b:int", "--trim"),
