@@ -66,6 +66,7 @@ pub use results::{GroupBlockSink, ResultShape};
 pub use slices::{SlicePlan, SliceStep};
 pub use sort_keys::sort_column;
 pub use threshold::THRESHOLD_ROWS_MAX;
+pub use worker_spec::converted_bindings;
 
 use bytes::Bytes;
 use quipu_kernel::budget::Charge;

@@ -18,6 +18,27 @@ pub(super) fn without_typed_nulls(spec: &Arc<JobSpec>) -> Arc<JobSpec> {
     spec
 }
 
+/// Returns the job's bindings, converted to the types of their declarations or of the columns whose nulls they replace.
+pub fn converted_bindings(spec: &JobSpec) -> Vec<(String, Scalar)> {
+    let mut bindings = spec.bindings.clone();
+    declare(&mut bindings, &spec.symbols);
+    if let JobKind::Map { schema, .. } = &spec.kind {
+        for (name, value) in &mut bindings {
+            if let Some(column) = schema.columns.iter().find(|column| column.variable == *name) {
+                become_type(value, column.ty);
+                if let Scalar::Float(float) = value
+                    && names::is_float32(schema, &column.variable)
+                {
+                    // This binding replaces nulls in a 32-bit float column. Round it to 32 bits like the column's other
+                    // cells, so that comparing it with its printed literal is true.
+                    *float = f64::from(*float as f32);
+                }
+            }
+        }
+    }
+    bindings
+}
+
 /// Returns a copy of `spec` without the formulas of an `eval`. Of the queue options, only the namespace and the cache
 /// setting are kept. Bindings are converted to their declared types.
 pub(super) fn lean(spec: &JobSpec) -> JobSpec {
@@ -36,25 +57,9 @@ pub(super) fn lean(spec: &JobSpec) -> JobSpec {
     if let JobKind::Map { schema, .. } = &mut kind {
         fit_metadata_to_rows(schema, spec);
     }
-    let mut bindings = spec.bindings.clone();
-    declare(&mut bindings, &spec.symbols);
-    if let JobKind::Map { schema, .. } = &spec.kind {
-        for (name, value) in &mut bindings {
-            if let Some(column) = schema.columns.iter().find(|column| column.variable == *name) {
-                become_type(value, column.ty);
-                if let Scalar::Float(float) = value
-                    && names::is_float32(schema, &column.variable)
-                {
-                    // This binding replaces nulls in a 32-bit float column. Round it to 32 bits like the column's other
-                    // cells, so that comparing it with its printed literal is true.
-                    *float = f64::from(*float as f32);
-                }
-            }
-        }
-    }
     JobSpec {
         kind,
-        bindings,
+        bindings: converted_bindings(spec),
         symbols: spec.symbols.clone(),
         on_error: spec.on_error,
         reductions: spec.reductions.clone(),

@@ -6,12 +6,13 @@ use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
 use crate::temporary::is_memory_file;
 use quipu_calc::formula::{add_needed, defined_name};
+use quipu_calc::program::converted_bindings;
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::columnar::Codec;
 use quipu_calc::totals::bound_total;
 use quipu_spec::access::Namespace;
 use quipu_spec::dataset::{CommitMode, Dataset, PartLocation};
-use quipu_spec::job::{Division, JobKind, JobSpec, OnError, SortKey, TableInput};
+use quipu_spec::job::{Division, JobKind, JobSpec, OnError, Scalar, SortKey, TableInput};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -82,8 +83,7 @@ pub(super) fn fingerprint(
         }
         kind => (json!(kind), None, &[][..]),
     };
-    // Leave out variables that a worker receives converted to the type of a column or declaration, because their digest
-    // would differ from the client's.
+    // Variables that a worker receives converted to the type of a column or declaration have a digest of their own.
     let is_converted = |name: &String| {
         columns.iter().any(|column| column.variable == *name)
             || spec.symbols.vars_only.iter().flatten().any(|(declared, _)| declared == name)
@@ -104,6 +104,9 @@ pub(super) fn fingerprint(
     let mut values = vec![("job".to_owned(), job(&bindings)), ("query".into(), query)];
     values.extend(input.map(|(name, value)| (name.into(), value)));
     values.push(("division".into(), json!(spec.symbols.end_user || spec.symbols.division == Some(Division::Float))));
+    let converted = converted_bindings(spec).into_iter();
+    let converted = converted.filter(|(name, value)| is_converted(name) && *value != Scalar::Empty);
+    values.extend([("converted".into(), json!(BTreeMap::from_iter(converted))), ("exact".into(), json!(spec.exact))]);
     // One digest for each function, because only a worker knows those of the cluster.
     let mut called = Vec::new();
     add_needed(&mut called, &[&spec.symbols.definitions.iter().cloned().collect()], spec.formulas());
@@ -181,7 +184,8 @@ impl OutputTarget {
         let mut spec = JobSpec::new(JobKind::Eval { formulas: Vec::new() });
         spec.queue.namespace = namespace;
         let mut writer = DatasetWriter::new(self, spec, Codec::Snappy);
-        writer.run.fingerprint.retain(|name, _| !["job", "query", "division", "partitions"].contains(&name.as_str()));
+        let of_job = ["job", "query", "converted", "exact", "division", "partitions"];
+        writer.run.fingerprint.retain(|name, _| !of_job.contains(&name.as_str()));
         let (manifest, own) = (writer.dir.manifest()?.manifest, writer.run.fingerprint.get("workbook"));
         Ok(manifest.run_like(&writer.run.id).is_some_and(|run| {
             own.is_some()
@@ -221,6 +225,8 @@ impl DatasetWriter {
             ("job", _) if rereads_any && bound_total(&self.spec).is_some() => {
                 (agree("query").is_none() && run.formulas != self.run.formulas).then_some(Difference::Query)
             }
+            // A rewrite may have changed the type to which a value is converted.
+            ("converted", _) if rereads_any => None,
             ("formulas", _) => rereads_any.then_some(Difference::Query),
             // A comment changes the text, but not the job.
             ("workbook", _) => None,
