@@ -115,7 +115,8 @@ impl TableOpener {
     pub(crate) fn warn_of_lookup(&self, name: &str, table: &OpenTable) {
         table.advisories.iter().for_each(|text| self.observer.advise(&with_lookup_options(name, text)));
         for warning in &table.warnings {
-            self.observer.warn(&format!("{}: {}", table.name, with_lookup_options(name, warning)));
+            let file = if warning.starts_with(&table.name) { String::new() } else { format!("{}: ", table.name) };
+            self.observer.warn(&format!("{file}{}", with_lookup_options(name, warning)));
         }
     }
 

@@ -371,6 +371,9 @@ impl JobProgram {
         if names.len() > NAMES_SHOWN_MAX {
             known.push_str(&format!(" and {} more", names.len() - NAMES_SHOWN_MAX));
         }
+        if self.spec.reduces() {
+            known.push_str("; with --reduce, --select chooses from the rows' columns, and --drop omits results");
+        }
         refuse(Code::BadName)(&format!("there is no column {name:?} to select; known are {known}"))
     }
 }
