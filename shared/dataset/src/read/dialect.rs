@@ -3,7 +3,7 @@
 
 use super::frames::ZstdFrames;
 use super::guesses::{LayoutGuesses, split_null_warning};
-use super::json::{EnvelopeGuess, JsonRows, is_json_array, is_lines_extension};
+use super::json::{EnvelopeGuess, JsonRows, empty_array_key, is_json_array, is_lines_extension};
 use super::options::TableUse;
 use super::rewrite::rewrite;
 use bzip2::bufread::MultiBzDecoder;
@@ -96,6 +96,9 @@ impl Arrangement {
         let head = head.strip_prefix(BOM).unwrap_or(head);
         match self {
             Self::Csv(layout) => LayoutGuesses::new(layout, head),
+            Self::Native(None) | Self::Json(JsonRows::Objects, None) => {
+                LayoutGuesses { empty_array: empty_array_key(head), ..Default::default() }
+            }
             Self::Native(guess) | Self::Json(_, guess) => {
                 LayoutGuesses { envelope: guess.clone(), ..Default::default() }
             }
@@ -287,7 +290,7 @@ impl Dialect {
                 "--no-header, --names, --skip-footer, --comment, --quote, --pad, --null, --decimal and --thousands";
             return Err(io::Error::other(format!("it is not a CSV table, and {options} apply only to CSV")));
         }
-        let is_named = |name: &str| facts.usage.names(name) && !(facts.is_partition)(name);
+        let is_named = |name: &str| facts.usage.reads(name) && !(facts.is_partition)(name);
         let (rows, guess) = match (format, self.json_key.as_deref()) {
             (Some(TableFormat::Ndjson), None | Some("")) if is_json_array(head) => (Some(JsonRows::Array), None),
             (Some(TableFormat::Ndjson), None) => JsonRows::detect(head, is_lines_extension(facts.extension), &is_named),

@@ -18,6 +18,8 @@ pub(super) struct LayoutGuesses {
     /// The warnings about the guessed header and delimiter, except for the warning about a skipped title.
     pub(super) warnings: Vec<String>,
     pub(super) envelope: Option<EnvelopeGuess>,
+    /// If the file is one JSON object that is read as a row, the key of an empty array that may be meant as its rows.
+    pub(super) empty_array: Option<String>,
 }
 
 fn count_lines(text: &[u8]) -> usize {
@@ -73,7 +75,7 @@ impl LayoutGuesses {
             format!("the columns are split at {own:?}, but {other:?} fits too; --delimiter {own:?} confirms that, and --delimiter {other:?} takes the other")
         });
         let title = (layout.header_doubt == Some(HeaderDoubt::BelowTitle)).then(|| shown(above));
-        Self { lines_above, title, warnings: header.into_iter().chain(delimiter).collect(), envelope: None }
+        Self { lines_above, title, warnings: header.into_iter().chain(delimiter).collect(), ..Self::default() }
     }
 }
 

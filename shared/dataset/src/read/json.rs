@@ -76,6 +76,21 @@ pub(super) fn is_json_array(head: &[u8]) -> bool {
     characters.next() == Some(&b'[') && matches!(characters.next(), Some(b'{' | b']'))
 }
 
+/// Returns the first key with an empty array, if the text is a single object.
+pub(super) fn empty_array_key(head: &[u8]) -> Option<String> {
+    let (mut walker, mut key) = (Walker::default(), None);
+    for byte in head.trim_ascii_start().starts_with(b"{").then_some(head)? {
+        let (was_over, previous) = (walker.is_over, walker.previous);
+        match walker.step(*byte) {
+            Token::Blank => {}
+            _ if was_over => return None,
+            Token::Close if (previous, walker.depth) == (b'[', 1) => _ = key.get_or_insert_with(|| walker.key()),
+            _ => {}
+        }
+    }
+    key
+}
+
 /// Returns whether the text begins a single object that has an array under the key `""`.
 fn has_array_under_empty_key(head: &[u8]) -> bool {
     let (mut walker, mut is_found) = (Walker::default(), false);
@@ -142,9 +157,12 @@ impl JsonRows {
         let is_indented = is_indented(head);
         let whole_objects = is_indented.then_some(Self::Objects);
         let keys = if is_lines && !is_indented { None } else { DocumentKeys::read(head) };
-        let Some(DocumentKeys { key, others, inner }) = keys.filter(|keys| !is_named(&keys.key)) else {
-            return (whole_objects, None);
-        };
+        let Some(DocumentKeys { key, others, inner }) = keys else { return (whole_objects, None) };
+        if is_named(&key) {
+            let shared_key = inner.contains(&key.to_lowercase()).then(|| key.clone());
+            let guess = EnvelopeGuess { key, is_unwrapped: false, other_keys: others, shared_key };
+            return (whole_objects, Some(guess).filter(|guess| guess.shared_key.is_some()));
+        }
         let (shared, outer): (Vec<_>, Vec<_>) =
             others.iter().filter(|key| is_named(key)).partition(|key| inner.contains(&key.to_lowercase()));
         if !is_indented && !outer.is_empty() {
@@ -210,7 +228,8 @@ impl JsonRows {
             _ if walker.depth > 0 => Err(io::Error::other(format!(
                 "the JSON {what} has no end; the file is cut off, or a bracket or quote is missing"
             ))),
-            Self::Below { key, .. } if !is_found && !has_null => {
+            // Some services send `{}` for a page without rows.
+            Self::Below { key, .. } if !is_found && !has_null && !walker.key.is_empty() => {
                 let choice = if keys.is_empty() { String::new() } else { format!("; --json-key takes one of: {keys}") };
                 Err(io::Error::other(format!("it has no array under {key:?}{choice}")))
             }

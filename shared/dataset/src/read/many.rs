@@ -74,6 +74,7 @@ impl PartReader<'_> {
             self.fill_empty_columns(&mut parts)?;
             restore_types(&mut parts, written, &self.options.types_text());
             let cuts = self.int96_warnings(&parts);
+            advisories.extend(self.empty_pages_warning(&parts));
             let [(ready, inferred)] = parts;
             let mut inferred = Arc::unwrap_or_clone(inferred);
             inferred.apply_types(&self.options.types_text()).map_err(failure)?;
@@ -83,6 +84,7 @@ impl PartReader<'_> {
             let (parts, mut united) =
                 self.united(paths, &files, &columns, written, !is_one_dataset && !written.is_empty())?;
             united.warnings.extend(self.int96_warnings(&parts));
+            advisories.extend(self.empty_pages_warning(&parts));
             if columns.len() > usize::from(self.options.file_column.is_some()) {
                 let keys = is_one_dataset.then_some(&written.partition_by[..]);
                 advisories.extend(parts.iter().find_map(|(ready, own)| shadowed_column(&ready.part.name, own, keys)));
@@ -134,8 +136,13 @@ impl PartReader<'_> {
         // If only excluded files had `v`, that name would select the column `V`.
         let lacks_spelling = || distinct_names.iter().any(|name| known().all(|column| column.name != *name));
         let misreads = |column: &TableColumn| self.options.usage.condition.misreads(&column.variable);
-        if count < listed && (known().any(misreads) || lacks_spelling()) {
+        // Only the other files show the columns of empty files, and that an object with an empty array is a page.
+        let lacks_rows = || parts.is_empty() || self.empty_pages_key(&parts).is_some();
+        if count < listed && (known().any(misreads) || lacks_spelling() || lacks_rows()) {
             (count, parts) = (listed, open(files)?);
+        }
+        if parts.is_empty() {
+            return Err(DatasetError::data("all files of the table are empty"));
         }
         self.fill_empty_columns(&mut parts)?;
         restore_types(&mut parts, written, &self.options.types_text());
@@ -415,7 +422,7 @@ impl PartReader<'_> {
             }
             lacking = lacking.saturating_sub(inferred.rows_seen);
         }
-        if parts.is_empty() { Err(DatasetError::data("all files of the table are empty")) } else { Ok(parts) }
+        Ok(parts)
     }
 
     fn check_file_column(&self, parts: &[(&str, &Inferred)], path_columns: &[PathColumn]) -> Result<(), DatasetError> {

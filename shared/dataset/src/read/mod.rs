@@ -14,6 +14,7 @@ mod later_rows;
 mod local;
 mod local_windows;
 mod many;
+mod non_inputs;
 mod options;
 mod part;
 mod path_columns;

@@ -1,6 +1,7 @@
 //! Options for opening a table.
 
 use super::dialect::{Dialect, TextEncoding};
+use super::non_inputs::{non_inputs_of_job, non_variables};
 use super::roles::{RoleFinder, keys_as_headers};
 use quipu_calc::formula::{Conjuncts, declare};
 use quipu_calc::table::columnar::same_name;
@@ -114,6 +115,8 @@ pub struct TableUse {
     /// The `words` that occur only as a selected column or as a whole key of `unique` or `order_by`. These uses keep a
     /// column's nanoseconds.
     pub copied_words: BTreeSet<String>,
+    /// The `words` that name no column: functions, the text of strings, and the names that the job defines.
+    pub non_inputs: BTreeSet<String>,
     /// For a lookup's table, the identifiers in the job's formulas, which may name a time zone.
     pub job_words: BTreeSet<String>,
     /// The lowercase names from `words` that the job uses other than as text or as group keys, or `None` if unknown.
@@ -194,6 +197,7 @@ impl TableUse {
         Self {
             words,
             copied_words,
+            non_inputs: non_inputs_of_job(spec),
             comparisons,
             names_null_text,
             copies_all_but,
@@ -219,6 +223,7 @@ impl TableUse {
         let comparisons = formulas.iter().flat_map(|formula| LiteralComparison::find(formula, &[])).collect();
         Self {
             words: words.map(str::to_owned).collect(),
+            non_inputs: non_variables(formulas.iter().chain(&keys).copied()),
             names_null_text: formulas.iter().copied().any(quotes_null),
             comparisons,
             roles,
@@ -255,15 +260,23 @@ impl TableUse {
     /// Returns whether an identifier in the job's formulas refers to the column or JSON key `header`, or to a value
     /// nested in it. Case is ignored.
     pub(super) fn names(&self, header: &str) -> bool {
-        let is_gap = |c: char| !(c.is_alphanumeric() || c == '.');
-        let plain = |name: &str| {
-            name.split(is_gap).filter(|part| !part.is_empty()).collect::<Vec<_>>().join("_").to_lowercase()
-        };
-        let header = plain(header);
-        let leads_in =
-            |word: String| word.strip_prefix(&header).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-        !header.is_empty() && self.words.iter().map(|word| plain(word)).any(leads_in)
+        any_names(self.words.iter(), header)
     }
+
+    /// Like [`Self::names`], without the words that are known to mean something else.
+    pub(super) fn reads(&self, header: &str) -> bool {
+        any_names(self.words.difference(&self.non_inputs), header)
+    }
+}
+
+fn any_names<'w>(words: impl Iterator<Item = &'w String>, header: &str) -> bool {
+    let is_gap = |c: char| !(c.is_alphanumeric() || c == '.');
+    let plain =
+        |name: &str| name.split(is_gap).filter(|part| !part.is_empty()).collect::<Vec<_>>().join("_").to_lowercase();
+    let header = plain(header);
+    let leads_in =
+        |word: String| word.strip_prefix(&header).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
+    !header.is_empty() && words.map(|word| plain(word)).any(leads_in)
 }
 
 /// Returns [`TableUse::copied_words`].
