@@ -5,14 +5,16 @@ use super::{DatasetWriter, OutputTarget};
 use crate::dir::{DatasetRun, Manifest};
 use crate::error::DatasetError;
 use crate::temporary::is_memory_file;
-use quipu_calc::formula::{add_needed, defined_name};
+use quipu_calc::decimal::to_float;
+use quipu_calc::formula::{add_needed, become_type, defined_name};
 use quipu_calc::program::converted_bindings;
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::columnar::Codec;
 use quipu_calc::totals::bound_total;
 use quipu_spec::access::Namespace;
+use quipu_spec::calendar::MICROSECONDS_PER_DAY;
 use quipu_spec::dataset::{CommitMode, Dataset, PartLocation};
-use quipu_spec::job::{Division, JobKind, JobSpec, OnError, Scalar, SortKey, TableInput};
+use quipu_spec::job::{ColumnType, Division, JobKind, JobSpec, OnError, Scalar, SortKey, TableInput, Uncertainty};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -83,10 +85,10 @@ pub(super) fn fingerprint(
         }
         kind => (json!(kind), None, &[][..]),
     };
-    // Variables that a worker receives converted to the type of a column or declaration have a digest of their own.
+    // Variables that a worker receives converted to the type of a column or declaration are part of `evaluation`.
+    let is_column = |name: &String| columns.iter().any(|column| column.variable == *name);
     let is_converted = |name: &String| {
-        columns.iter().any(|column| column.variable == *name)
-            || spec.symbols.vars_only.iter().flatten().any(|(declared, _)| declared == name)
+        is_column(name) || spec.symbols.vars_only.iter().flatten().any(|(declared, _)| declared == name)
     };
     let bindings = Vec::from_iter(spec.bindings.iter().filter(|(name, _)| !is_converted(name)));
     let JobSpec { set, lets, select, over, draws, by, reductions, aggregates, results, .. } = spec;
@@ -104,9 +106,12 @@ pub(super) fn fingerprint(
     let mut values = vec![("job".to_owned(), job(&bindings)), ("query".into(), query)];
     values.extend(input.map(|(name, value)| (name.into(), value)));
     values.push(("division".into(), json!(spec.symbols.end_user || spec.symbols.division == Some(Division::Float))));
-    let converted = converted_bindings(spec).into_iter();
-    let converted = converted.filter(|(name, value)| is_converted(name) && *value != Scalar::Empty);
-    values.extend([("converted".into(), json!(BTreeMap::from_iter(converted))), ("exact".into(), json!(spec.exact))]);
+    let mut converted = BTreeMap::from_iter(converted_bindings(spec));
+    converted.retain(|name, value| is_converted(name) && *value != Scalar::Empty);
+    converted.iter_mut().filter(|(name, _)| is_column(name)).for_each(|(_, value)| widen(value));
+    let Uncertainty { errors, replicates, sensitivity, .. } = spec.uncertainty;
+    let evaluation = json!([converted, spec.exact, spec.symbols.end_user, errors, replicates, sensitivity]);
+    values.push(("evaluation".into(), evaluation));
     // One digest for each function, because only a worker knows those of the cluster.
     let mut called = Vec::new();
     add_needed(&mut called, &[&spec.symbols.definitions.iter().cloned().collect()], spec.formulas());
@@ -143,6 +148,17 @@ pub(super) fn fingerprint(
     }
     let digest = |value: Value| blake3::hash(value.to_string().as_bytes()).to_hex()[..DIGEST_DIGITS].to_owned();
     values.into_iter().map(|(name, value)| (name, digest(value))).collect()
+}
+
+/// Converts the replacement of a column's nulls to a type that does not depend on the column's, which is inferred anew
+/// for each run.
+fn widen(value: &mut Scalar) {
+    match *value {
+        Scalar::Decimal(decimal) => *value = Scalar::Float(to_float(decimal)),
+        Scalar::Date(days) => *value = Scalar::Timestamp(days.saturating_mul(MICROSECONDS_PER_DAY)),
+        Scalar::Int(_) => become_type(value, ColumnType::Float),
+        _ => become_type(value, ColumnType::Timestamp),
+    }
 }
 
 fn digest_name(kind: &str, table: &str) -> String {
@@ -184,7 +200,7 @@ impl OutputTarget {
         let mut spec = JobSpec::new(JobKind::Eval { formulas: Vec::new() });
         spec.queue.namespace = namespace;
         let mut writer = DatasetWriter::new(self, spec, Codec::Snappy);
-        let of_job = ["job", "query", "converted", "exact", "division", "partitions"];
+        let of_job = ["job", "query", "evaluation", "division", "partitions"];
         writer.run.fingerprint.retain(|name, _| !of_job.contains(&name.as_str()));
         let (manifest, own) = (writer.dir.manifest()?.manifest, writer.run.fingerprint.get("workbook"));
         Ok(manifest.run_like(&writer.run.id).is_some_and(|run| {
@@ -225,8 +241,6 @@ impl DatasetWriter {
             ("job", _) if rereads_any && bound_total(&self.spec).is_some() => {
                 (agree("query").is_none() && run.formulas != self.run.formulas).then_some(Difference::Query)
             }
-            // A rewrite may have changed the type to which a value is converted.
-            ("converted", _) if rereads_any => None,
             ("formulas", _) => rereads_any.then_some(Difference::Query),
             // A comment changes the text, but not the job.
             ("workbook", _) => None,
