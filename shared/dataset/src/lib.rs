@@ -28,7 +28,8 @@ pub use quipu_node::config::{Config, LimitsConfig};
 pub use quipu_rows::{encode, windows};
 pub use read::{
     ColumnStatistics, DatasetVersion, Dialect, LocalTable, OpenDataset, Quote, ReadOptions, TableUse, TextEncoding,
-    UnfinishedCopy, format_of_extension, listings, names_files, open, open_within, try_listings, words_of,
+    UnfinishedCopy, WordMeanings, format_of_extension, listings, names_files, open, open_within, try_listings,
+    words_of,
 };
 pub use storage::SharedStorage;
 pub use temporary::{memory_file, scratch_file, temporary_table, write_table};

@@ -21,6 +21,7 @@ pub fn workbook_table_use(book: &Workbook, partition_by: &[String], limits: &For
     let (mut keys, sorted) = (Vec::from_iter(book.keys()), book.sort_keys());
     keys.extend(partition_by.iter().map(String::as_str));
     let mut usage = TableUse::for_formulas(book.formulas(), keys.into_iter(), limits);
+    usage.meanings.exclude_own(&usage.words, book.defined_names(), &book.joined_tables(), limits);
     // A key that looks like a formula may be a header too, such as `Price in EUR`.
     for key in sorted.into_iter().filter(|key| !has_operator(key)) {
         let name = unquoted(key).unwrap_or_else(|| key.to_owned());

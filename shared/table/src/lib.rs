@@ -52,7 +52,7 @@ pub use quipu_table_base::{BLOCK_BYTES_MAX, NOTES_MAX, RECORD_BYTES_MAX, TableEr
 pub use quotes::quote_warning;
 pub use read::TableReader;
 pub use spelling::decimal_separator;
-pub use totals::totals_warning;
+pub use totals::{totals_warning, totals_warning_unless};
 pub use types::{apply_types, check_name, check_output_name, check_schema, column_of, similar_column};
 
 pub(crate) use fields::NestedNames;

@@ -2,7 +2,7 @@
 
 use super::cell::trim;
 use super::{BOM, CsvCursor, Field, TableWarning, shorten, spelling};
-use quipu_spec::job::{TableFormat, TableSchema};
+use quipu_spec::job::{TableColumn, TableFormat, TableSchema};
 
 /// The labels of a row of totals, in lowercase.
 const LABELS: [&str; 16] = [
@@ -40,6 +40,16 @@ pub fn totals_warning(
     tail: Option<&[u8]>,
     is_named: &dyn Fn(&str) -> bool,
 ) -> Option<TableWarning> {
+    totals_warning_unless(schema, head, tail, &|_, label| label.split([' ', '-', ':']).any(is_named))
+}
+
+/// Like [`totals_warning`], but `is_handled` gets the label's column and the whole label.
+pub fn totals_warning_unless(
+    schema: &TableSchema,
+    head: &[u8],
+    tail: Option<&[u8]>,
+    is_handled: &dyn Fn(&TableColumn, &str) -> bool,
+) -> Option<TableWarning> {
     if schema.format != TableFormat::Csv {
         return None;
     }
@@ -67,7 +77,7 @@ pub fn totals_warning(
     let last = last.filter(|row| row.is_sum || table.labelled == 1);
     let (subject, row) = within.map(|row| ("a row", row)).or(last.map(|row| ("the last row", row)))?;
     let remedy = match &row.label {
-        Some((_, label)) if label.split([' ', '-', ':']).any(is_named) => return None,
+        Some((column, label)) if is_handled(&columns[*column], label) => return None,
         Some((column, label)) if subject == "a row" => {
             format!("--where '{} != {}' leaves it out", columns[*column].variable, shorten(label.as_bytes()))
         }

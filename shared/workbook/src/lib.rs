@@ -26,7 +26,7 @@ pub use schema::json_schema;
 use model::{BookModel, SENSITIVITY};
 use quipu_calc::lower::no_schema;
 use quipu_calc::names::set_variable;
-use quipu_formula::{FormulaError, become_type};
+use quipu_formula::{FormulaError, become_type, name_tokens};
 use quipu_spec::error::{Code, CodeText};
 use quipu_spec::job::{OnError, Scalar, SortKey, SymbolPolicy, TableSchema};
 use quipu_spec::lookup::LookupJoin;
@@ -301,6 +301,24 @@ impl Workbook {
         let named = grouped.clone().map(|key| quipu_reduce::split_name(&key.text).1);
         let unique = self.unique.iter().flat_map(|(_, keys)| if keys.is_empty() { &self.select } else { keys });
         grouped.chain(unique).map(|key| key.text.as_str()).chain(named).chain(matched)
+    }
+
+    /// Returns the names that formulas can read besides the columns, each with its formula or an empty text. A bare `count`
+    /// is one of them.
+    pub fn defined_names(&self) -> impl Iterator<Item = (&str, &str)> {
+        let totals = self.groups.get(REDUCE).into_iter().flat_map(|group| &group.values);
+        let computed = self.lets.iter().chain(&self.set).chain(totals).map(|(name, own)| (&**name, &*own.text));
+        let bare =
+            self.groups.values().flat_map(|group| group.values.values()).filter(|own| own.text.trim() == "count");
+        let reading = self.formulas().filter(|text| name_tokens(text).iter().any(|name| name == "count"));
+        let is_column = reading.count() > bare.count();
+        let given = self.variables.keys().chain(self.model.names()).map(String::as_str);
+        computed.chain(given.chain((!is_column).then_some("count")).map(|name| (name, "")))
+    }
+
+    /// Returns the names of the lookups and the groups, whose columns formulas read as `NAME.COLUMN`.
+    pub fn joined_tables(&self) -> Vec<&str> {
+        self.lookups.keys().chain(self.groups.keys()).map(String::as_str).collect()
     }
 
     /// Whether `unique` compares every column of the table.

@@ -290,7 +290,7 @@ impl Dialect {
                 "--no-header, --names, --skip-footer, --comment, --quote, --pad, --null, --decimal and --thousands";
             return Err(io::Error::other(format!("it is not a CSV table, and {options} apply only to CSV")));
         }
-        let is_named = |name: &str| facts.usage.reads(name) && !(facts.is_partition)(name);
+        let is_named = |name: &str| facts.usage.names(name) && !(facts.is_partition)(name);
         let (rows, guess) = match (format, self.json_key.as_deref()) {
             (Some(TableFormat::Ndjson), None | Some("")) if is_json_array(head) => (Some(JsonRows::Array), None),
             (Some(TableFormat::Ndjson), None) => JsonRows::detect(head, is_lines_extension(facts.extension), &is_named),

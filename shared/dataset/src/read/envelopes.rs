@@ -115,7 +115,7 @@ impl PartReader<'_> {
     ) -> Option<Evidence> {
         let is_own_key = |column: &TableColumn| {
             let name = &column.name;
-            self.options.usage.reads(name)
+            self.options.usage.names(name)
                 && !has_column(rows, name)
                 && !guess.other_keys.contains(name)
                 && !is_below(&file.0, name)
@@ -137,34 +137,33 @@ impl PartReader<'_> {
 
     /// Returns whether a file is one object that has only keys of the envelope `guess`, and none of its `rows`. Some
     /// services omit an empty array.
-    fn omits_array(&self, (ready, own): &InferredPart, guess: &EnvelopeGuess, rows: &Inferred) -> bool {
-        let is_outer = |TableColumn { name, .. }: &TableColumn| {
-            guess.other_keys.contains(name) && !has_column(rows, name) && !self.options.usage.reads(name)
-        };
-        guess.is_unwrapped
-            && (own.schema.format, own.rows_seen) == (TableFormat::Ndjson, 1)
+    fn omits_array(&self, part: &InferredPart, guess: &EnvelopeGuess, rows: &Inferred) -> bool {
+        let is_outer =
+            |column: &TableColumn| guess.other_keys.contains(&column.name) && !has_column(rows, &column.name);
+        guess.is_unwrapped && self.may_be_empty_page(part) && part.1.schema.columns.iter().all(is_outer)
+    }
+
+    /// Returns whether a file is one JSON object of which the job reads no key, and so may be a page without rows.
+    pub(super) fn may_be_empty_page(&self, (ready, own): &InferredPart) -> bool {
+        (own.schema.format, own.rows_seen) == (TableFormat::Ndjson, 1)
+            && self.options.dialect.json_key.is_none()
             && envelope(ready).is_none()
             && !is_lines_extension(&extension_of(&ready.part.name))
-            && own.schema.columns.iter().all(is_outer)
+            && !own.schema.columns.iter().any(|column| self.options.usage.names(&column.name))
     }
 
-    /// Returns the key of an empty array, if every file has one there and so may be an envelope without rows.
-    pub(super) fn empty_pages_key<'p>(&self, parts: &'p [InferredPart]) -> Option<&'p String> {
-        let key = parts.first()?.0.guesses.empty_array.as_ref()?;
-        let is_page = |(ready, own): &InferredPart| {
-            ready.guesses.empty_array.as_ref() == Some(key)
-                && !is_lines_extension(&extension_of(&ready.part.name))
-                && !own.schema.columns.iter().any(|column| self.options.usage.reads(&column.name))
-        };
-        (self.options.dialect.json_key.is_none() && parts.iter().all(is_page)).then_some(key)
-    }
-
-    /// Returns a warning if the files are read as rows, but may all be envelopes without rows.
+    /// Returns a warning if the files are read as rows, but may all be envelopes with an empty array. An output that
+    /// copies the rows shows that by itself.
     pub(super) fn empty_pages_warning(&self, parts: &[InferredPart]) -> Option<String> {
-        let (key, name) = (self.empty_pages_key(parts)?, &parts[0].0.part.name);
-        Some(format!(
-            "{name} is read as one row, but may be an empty page with its rows under {key:?}; --json-key '' confirms the row"
-        ))
+        let (name, key) = (&parts.first()?.0.part.name, parts[0].0.guesses.empty_array.as_ref()?);
+        let is_page =
+            |part: &InferredPart| part.0.guesses.empty_array.as_ref() == Some(key) && self.may_be_empty_page(part);
+        (self.options.usage.copies_all_but.is_none() && parts.iter().all(is_page)).then(|| {
+            format!(
+                "{name} is read as one row, but may be an empty page with its rows under {key:?}; --json-key '' confirms \
+                 the row"
+            )
+        })
     }
 
     /// Prepares a file again, as with `--json-key key`. Returns `None` if it has no rows.

@@ -116,7 +116,9 @@ fn is_indented(head: &[u8]) -> bool {
     let mut lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
     matches!(
         (lines.next(), lines.next()),
-        (Some([b'{'] | [b'{', .., b'{' | b',']), Some([b'"', ..])) | (Some([b'{', .., b'[']), Some(_))
+        (Some([b'{'] | [b'{', .., b'{' | b',']), Some([b'"', ..]))
+            | (Some([b'{']), Some([b'}']))
+            | (Some([b'{', .., b'[']), Some(_))
     )
 }
 

@@ -136,10 +136,10 @@ impl PartReader<'_> {
         // If only excluded files had `v`, that name would select the column `V`.
         let lacks_spelling = || distinct_names.iter().any(|name| known().all(|column| column.name != *name));
         let misreads = |column: &TableColumn| self.options.usage.condition.misreads(&column.variable);
-        // Only the other files show the columns of empty files, and that an object with an empty array is a page.
-        let lacks_rows = || parts.is_empty() || self.empty_pages_key(&parts).is_some();
-        if count < listed && (known().any(misreads) || lacks_spelling() || lacks_rows()) {
+        if count < listed && (known().any(misreads) || lacks_spelling()) {
             (count, parts) = (listed, open(files)?);
+        } else if count < listed && parts.iter().all(|part| self.may_be_empty_page(part)) {
+            parts = open_beside_excluded(files, &kept, open).unwrap_or(parts);
         }
         if parts.is_empty() {
             return Err(DatasetError::data("all files of the table are empty"));
@@ -434,6 +434,22 @@ impl PartReader<'_> {
             _ => Err(DatasetError::options(format!("--file-column: the table has a column {name:?} already"))),
         }
     }
+}
+
+/// Opens the `kept` files together with a few other `files`, which show whether the former are pages without rows. If no
+/// kept file has rows, returns another file to supply the schema.
+fn open_beside_excluded(
+    files: &[Valued],
+    kept: &[Valued],
+    open: impl Fn(&[Valued]) -> Result<Vec<InferredPart>, DatasetError>,
+) -> Option<Vec<InferredPart>> {
+    let kept: HashSet<_> = kept.iter().map(|(file, _)| &file.name).collect();
+    let step = files.len().div_ceil(SEARCHED_FILES_MAX);
+    let some = files.iter().enumerate().filter(|(index, (file, _))| index % step == 0 || kept.contains(&file.name));
+    let some = Vec::from_iter(some.map(|(_, file)| file.clone()));
+    let parts = some.iter().all(|(file, _)| may_reread(file)).then(|| open(&some).ok())??;
+    let (own, others): (Vec<_>, Vec<_>) = parts.into_iter().partition(|(ready, _)| kept.contains(&ready.part.name));
+    Some(if own.is_empty() { others.into_iter().take(1).collect() } else { own })
 }
 
 /// Returns a warning if two parts are one file, as through a link or `..`.

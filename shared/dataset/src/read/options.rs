@@ -1,7 +1,7 @@
 //! Options for opening a table.
 
 use super::dialect::{Dialect, TextEncoding};
-use super::non_inputs::{non_inputs_of_job, non_variables};
+use super::meanings::WordMeanings;
 use super::roles::{RoleFinder, keys_as_headers};
 use quipu_calc::formula::{Conjuncts, declare};
 use quipu_calc::table::columnar::same_name;
@@ -73,6 +73,7 @@ impl ReadOptions {
             ("delimiter", json!(self.delimiter)),
             ("encoding", json!(encoding)),
             ("file_column", json!(self.file_column)),
+            ("format", json!(self.format)),
             ("json_key", json!(json_key)),
             ("names", json!(names)),
             ("no_header", json!(no_header)),
@@ -115,8 +116,8 @@ pub struct TableUse {
     /// The `words` that occur only as a selected column or as a whole key of `unique` or `order_by`. These uses keep a
     /// column's nanoseconds.
     pub copied_words: BTreeSet<String>,
-    /// The `words` that name no column: functions, the text of strings, and the names that the job defines.
-    pub non_inputs: BTreeSet<String>,
+    /// Which of the `words` name no column.
+    pub meanings: WordMeanings,
     /// For a lookup's table, the identifiers in the job's formulas, which may name a time zone.
     pub job_words: BTreeSet<String>,
     /// The lowercase names from `words` that the job uses other than as text or as group keys, or `None` if unknown.
@@ -197,7 +198,7 @@ impl TableUse {
         Self {
             words,
             copied_words,
-            non_inputs: non_inputs_of_job(spec),
+            meanings: WordMeanings::for_job(spec, &limits.formula),
             comparisons,
             names_null_text,
             copies_all_but,
@@ -223,7 +224,7 @@ impl TableUse {
         let comparisons = formulas.iter().flat_map(|formula| LiteralComparison::find(formula, &[])).collect();
         Self {
             words: words.map(str::to_owned).collect(),
-            non_inputs: non_variables(formulas.iter().chain(&keys).copied()),
+            meanings: WordMeanings::for_formulas(formulas.iter().chain(&keys).copied(), limits),
             names_null_text: formulas.iter().copied().any(quotes_null),
             comparisons,
             roles,
@@ -257,15 +258,15 @@ impl TableUse {
         self.words.iter().filter_map(|word| word.split_once('.')).any(|(outer, _)| same_name(outer, &column.variable))
     }
 
-    /// Returns whether an identifier in the job's formulas refers to the column or JSON key `header`, or to a value
-    /// nested in it. Case is ignored.
+    /// Returns whether the job refers to the column or JSON key `header`, or to a value nested in it. Case is ignored.
     pub(super) fn names(&self, header: &str) -> bool {
-        any_names(self.words.iter(), header)
+        any_names(self.words.difference(&self.meanings.non_inputs), header)
     }
 
-    /// Like [`Self::names`], without the words that are known to mean something else.
-    pub(super) fn reads(&self, header: &str) -> bool {
-        any_names(self.words.difference(&self.non_inputs), header)
+    /// Returns whether the job may test `column` for a cell with the text `label`.
+    pub(super) fn may_test_for(&self, column: &TableColumn, label: &str) -> bool {
+        (self.names(&column.name) || self.names(&column.variable))
+            && label.split([' ', '-', ':']).any(|part| any_names(self.meanings.texts.iter(), part))
     }
 }
 

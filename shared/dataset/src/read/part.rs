@@ -20,11 +20,11 @@ use quipu_calc::table::columnar::{ColumnarFile, Source, infer_file};
 use quipu_calc::table::dataset::{PartBytes, PartOpener};
 use quipu_calc::table::{
     INFER_ROWS_MAX, InferOptions, InferRules, Inferred, TableError, TableFile, TableWarning, infer_with, quote_warning,
-    read_sample, totals_warning,
+    read_sample, totals_warning_unless,
 };
 use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::{CountedRows, PartLocation, TablePart};
-use quipu_spec::job::{Spelling, TableFormat};
+use quipu_spec::job::{Spelling, TableColumn, TableFormat};
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -439,8 +439,9 @@ impl<'a> PartReader<'a> {
         let is_foreign_csv = ready.options.format == TableFormat::Csv && !ready.is_written;
         if is_foreign_csv && (is_whole || !is_far) && ready.background.is_none() {
             let read_tail = || source.read_up_to(source.len().saturating_sub(TAIL_BYTES as u64), TAIL_BYTES);
+            let is_handled = |column: &TableColumn, label: &str| self.options.usage.may_test_for(column, label);
             let tail = (!is_whole).then(read_tail).transpose()?;
-            inferred.warnings.extend(totals_warning(&inferred.schema, &head, tail.as_deref(), &is_named));
+            inferred.warnings.extend(totals_warning_unless(&inferred.schema, &head, tail.as_deref(), &is_handled));
         }
         let merged = ready.sheet.iter().flat_map(|sheet| &sheet.merged_numbers);
         let is_used = |index: usize| inferred.schema.columns.get(index).is_some_and(|column| is_named(&column.name));
