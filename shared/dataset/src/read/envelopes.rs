@@ -192,11 +192,11 @@ pub(super) fn shared_key_warning(parts: &[ReadyPart]) -> Option<String> {
     })
 }
 
-/// Returns a warning if several files are read as envelopes that have further keys. Each may be meant as one row.
-pub(super) fn ignored_keys_warning(parts: &[ReadyPart]) -> Option<String> {
+/// Returns a warning if a file is read as an envelope, and has a further key that `suggests_row`.
+pub(super) fn ignored_keys_warning(parts: &[ReadyPart], suggests_row: impl Fn(&str) -> bool) -> Option<String> {
     let (name, key, other) = parts.iter().find_map(|ready| {
         let guess = envelope(ready).filter(|guess| guess.is_unwrapped)?;
-        Some((&ready.part.name, &guess.key, guess.other_keys.first()?))
+        Some((&ready.part.name, &guess.key, guess.other_keys.iter().find(|key| suggests_row(key))?))
     })?;
     Some(format!(
         "the rows of {name} are those under {key:?}, so other keys such as {other:?} are ignored; --json-key {key:?} \

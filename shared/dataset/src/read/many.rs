@@ -93,8 +93,8 @@ impl PartReader<'_> {
         };
         let guesses: Vec<_> = parts.iter().map(|ready| (ready.part.name.as_str(), &ready.guesses)).collect();
         let shared_key = shared_key_warning(&parts);
-        if shared_key.is_none() && files.len() > 1 {
-            advisories.extend(ignored_keys_warning(&parts));
+        if shared_key.is_none() {
+            advisories.extend(ignored_keys_warning(&parts, |key| files.len() > 1 || self.options.usage.mentions(key)));
         }
         let sheets: Vec<_> =
             parts.iter().filter_map(|ready| Some((ready.part.name.as_str(), ready.sheet.as_ref()?))).collect();
@@ -448,7 +448,10 @@ fn open_beside_excluded(
     let some = files.iter().enumerate().filter(|(index, (file, _))| index % step == 0 || kept.contains(&file.name));
     let some = Vec::from_iter(some.map(|(_, file)| file.clone()));
     let parts = some.iter().all(|(file, _)| may_reread(file)).then(|| open(&some).ok())??;
-    let (own, others): (Vec<_>, Vec<_>) = parts.into_iter().partition(|(ready, _)| kept.contains(&ready.part.name));
+    let (mut own, others): (Vec<_>, Vec<_>) = parts.into_iter().partition(|(ready, _)| kept.contains(&ready.part.name));
+    if others.iter().any(|(ready, _)| ready.guesses.empty_array.is_none()) {
+        own.iter_mut().for_each(|(ready, _)| ready.guesses.empty_array = None);
+    }
     Some(if own.is_empty() { others.into_iter().take(1).collect() } else { own })
 }
 

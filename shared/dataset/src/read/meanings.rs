@@ -27,6 +27,7 @@ impl WordMeanings {
         (rows.results, rows.having) = (Vec::new(), None);
         rows.sort.retain(|_| !spec.reduces());
         let mut meanings = Self::for_formulas(rows.formulas().chain(rows.select.iter().map(String::as_str)), limits);
+        meanings.texts.extend(Self::for_formulas(spec.having.as_deref().into_iter(), limits).texts);
         let all = words_of(spec);
         meanings.non_inputs.extend(all.difference(&words_of(&rows)).cloned());
         let unnamed = match &spec.kind {
@@ -89,8 +90,10 @@ fn variables(text: &str, limits: &FormulaLimits) -> BTreeSet<String> {
     let Ok(formula) = among_columns.or_else(|_| Formula::parse(text, limits)) else {
         return words(text).filter(|word| !around(text, word).1.starts_with('(')).map(Into::into).collect();
     };
+    // In a condition, `a = 1` is a comparison.
+    let compared = if text.contains(';') { &[] } else { formula.assigned() };
     // The key of `rank` may end with its direction.
-    let names = formula.variables().iter().map(|name| SortKey::parse(name).column);
+    let names = formula.variables().iter().chain(compared).map(|name| SortKey::parse(name).column);
     let with_parts =
         names.flat_map(|name| Vec::from_iter(words(&name).chain([name.trim_matches('`')]).map(Into::into)));
     // A header that stands alone may look like a keyword.
@@ -114,6 +117,7 @@ mod tests {
             ("`a b` + c.d", "a a b b c.d"),
             ("count(*) + a", "a"),
             ("end", "end"),
+            ("(a = 3)", "a"),
             ("'a'", ""),
         ] {
             let others = WordMeanings::for_formulas([formula].into_iter(), &FormulaLimits::default()).non_inputs;

@@ -263,6 +263,11 @@ impl TableUse {
         any_names(self.words.difference(&self.meanings.non_inputs), header)
     }
 
+    /// Returns whether a word of the job equals `header`, whatever it means there.
+    pub(super) fn mentions(&self, header: &str) -> bool {
+        self.words.iter().any(|word| same_name(word, header))
+    }
+
     /// Returns whether the job may test `column` for a cell with the text `label`.
     pub(super) fn may_test_for(&self, column: &TableColumn, label: &str) -> bool {
         (self.names(&column.name) || self.names(&column.variable))
