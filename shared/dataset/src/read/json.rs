@@ -185,7 +185,7 @@ impl JsonRows {
             Self::Below { .. } => (2, "object"),
         };
         let (mut walker, mut is_in_rows, mut is_found) = (Walker::default(), rows_depth == 0, false);
-        let (mut keys_with_rows, mut last, mut has_null) = (Vec::new(), Token::Blank, false);
+        let (mut keys_with_rows, mut last, mut is_empty) = (Vec::new(), Token::Blank, false);
         for byte in source.bytes() {
             let (byte, before, was_over) = (byte?, walker.depth, walker.is_over);
             let (previous, token) = (walker.previous, walker.step(byte));
@@ -199,9 +199,10 @@ impl JsonRows {
                     let hint = if what == "object" { "; if each object is a row, give --json-key ''" } else { "" };
                     return Err(io::Error::other(format!("the file has data after the end of the JSON {what}{hint}")));
                 }
-                // A null in place of the array means no rows.
+                // A page without rows may be `{}`, or have a null in place of the array.
+                Token::Close if (before, previous) == (1, b'{') && rows_depth == 2 => is_empty = true,
                 Token::Other if (before, previous, byte) == (1, b':', b'n') && rows_depth == 2 => {
-                    has_null |= matches!(self, Self::Below { key, .. } if *key == walker.key());
+                    is_empty |= matches!(self, Self::Below { key, .. } if *key == walker.key());
                 }
                 Token::Open if byte == b'[' && walker.depth == rows_depth => {
                     is_in_rows = !matches!(self, Self::Below { key, .. } if *key != walker.key());
@@ -230,8 +231,7 @@ impl JsonRows {
             _ if walker.depth > 0 => Err(io::Error::other(format!(
                 "the JSON {what} has no end; the file is cut off, or a bracket or quote is missing"
             ))),
-            // Some services send `{}` for a page without rows.
-            Self::Below { key, .. } if !is_found && !has_null && !walker.key.is_empty() => {
+            Self::Below { key, .. } if !is_found && !is_empty => {
                 let choice = if keys.is_empty() { String::new() } else { format!("; --json-key takes one of: {keys}") };
                 Err(io::Error::other(format!("it has no array under {key:?}{choice}")))
             }
