@@ -50,24 +50,33 @@ struct DocumentKeys {
 
 impl DocumentKeys {
     fn read(head: &[u8]) -> Option<Self> {
-        let (mut walker, mut first, mut is_in_rows) = (Walker::default(), None, false);
-        let (mut others, mut inner) = (Vec::new(), HashSet::new());
-        for byte in head {
-            let was_over = walker.is_over;
-            match walker.step(*byte) {
-                Token::Blank => {}
-                _ if was_over => return None,
-                Token::Colon if walker.depth == 1 => {
-                    others.push(walker.key());
-                    is_in_rows = false;
-                }
-                Token::Colon if walker.depth == 3 && is_in_rows => _ = inner.insert(walker.inner_key().to_lowercase()),
-                _ if walker.begins_rows && first.is_none() => (first, is_in_rows) = (others.pop(), true),
-                _ => {}
+        let (mut first, mut is_in_rows, mut others, mut inner) = (None, false, Vec::new(), HashSet::new());
+        walk_document(head, |walker, token, _| match token {
+            Token::Colon if walker.depth == 1 => {
+                others.push(walker.key());
+                is_in_rows = false;
             }
-        }
+            Token::Colon if walker.depth == 3 && is_in_rows => _ = inner.insert(walker.inner_key().to_lowercase()),
+            _ if walker.begins_rows && first.is_none() => (first, is_in_rows) = (others.pop(), true),
+            _ => {}
+        })?;
         Some(Self { key: first?, others, inner })
     }
+}
+
+/// Visits the tokens of `head` that are not blank, each with the byte before it that is not blank. Returns `None` if
+/// `head` has more than one JSON value.
+fn walk_document(head: &[u8], mut visit: impl FnMut(&Walker, Token, u8)) -> Option<()> {
+    let mut walker = Walker::default();
+    for byte in head {
+        let (was_over, previous) = (walker.is_over, walker.previous);
+        match walker.step(*byte) {
+            Token::Blank => {}
+            _ if was_over => return None,
+            token => visit(&walker, token, previous),
+        }
+    }
+    Some(())
 }
 
 /// Returns whether the text is a JSON array of objects.
@@ -78,32 +87,22 @@ pub(super) fn is_json_array(head: &[u8]) -> bool {
 
 /// Returns the first key with an empty array, if the text is a single object.
 pub(super) fn empty_array_key(head: &[u8]) -> Option<String> {
-    let (mut walker, mut key) = (Walker::default(), None);
-    for byte in head.trim_ascii_start().starts_with(b"{").then_some(head)? {
-        let (was_over, previous) = (walker.is_over, walker.previous);
-        match walker.step(*byte) {
-            Token::Blank => {}
-            _ if was_over => return None,
-            Token::Close if (previous, walker.depth) == (b'[', 1) => _ = key.get_or_insert_with(|| walker.key()),
-            _ => {}
+    let mut key = None;
+    walk_document(head.trim_ascii_start().starts_with(b"{").then_some(head)?, |walker, token, previous| {
+        if (token, previous, walker.depth) == (Token::Close, b'[', 1) {
+            key.get_or_insert_with(|| walker.key());
         }
-    }
+    })?;
     key
 }
 
 /// Returns whether the text begins a single object that has an array under the key `""`.
 fn has_array_under_empty_key(head: &[u8]) -> bool {
-    let (mut walker, mut is_found) = (Walker::default(), false);
-    for byte in head {
-        let was_over = walker.is_over;
-        match walker.step(*byte) {
-            Token::Blank => {}
-            _ if was_over => return false,
-            Token::Open => is_found |= (*byte, walker.depth) == (b'[', 2) && walker.key == b"\"\"",
-            _ => {}
-        }
-    }
-    is_found
+    let mut is_found = false;
+    let walked = walk_document(head, |walker, token, _| {
+        is_found |= (token, walker.previous, walker.depth) == (Token::Open, b'[', 2) && walker.key == b"\"\"";
+    });
+    walked.is_some() && is_found
 }
 
 /// Returns whether a lowercase extension declares one object per line.
