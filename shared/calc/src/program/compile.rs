@@ -5,6 +5,7 @@ use super::draws::{DrawStep, latin_warning};
 use super::duplicates::UniqueColumns;
 use super::filter::Filter;
 use super::formulas::{FormulaSet, Reduced};
+use super::order_checks::check_renamed_keys;
 use super::results::ResultShape;
 use super::sensitivity::Sensitivity;
 use super::slices::SlicePlan;
@@ -187,6 +188,7 @@ impl JobProgram {
         check_fields(spec)?;
         check_uncertainty(spec, limits)?;
         check_lengths(spec)?;
+        check_renamed_keys(spec)?;
         let spec = &*with_complete_groups(spec);
         if !has_window_call(spec) {
             return Self::compile_bound(spec, limits, tier);
@@ -595,6 +597,13 @@ impl JobProgram {
     /// another type.
     pub fn stringified_columns(&self) -> Vec<String> {
         self.stringified_columns_with(&is_stringified)
+    }
+
+    /// Returns the number of computed columns of a row output whose type depends on the row.
+    #[doc(hidden)]
+    pub fn mixed_column_count(&self) -> usize {
+        let Some(set) = &self.formulas else { return 0 };
+        self.layout.formulas().filter(|index| set.formulas[*index].value_type().one().is_none()).count()
     }
 
     /// Returns the names of the decimal columns whose scale varies, in a columnar output of rows or groups.

@@ -1,10 +1,10 @@
-//! Rejects jobs with `order_by` in which an order-dependent call would not receive the rows in the requested order.
+//! Rejects jobs whose order is ambiguous, or in which an order-dependent call would not receive the rows in that order.
 
 use super::compile::refuse;
 use super::totals::candidate;
 use super::windows::{WindowCall, WindowFunction};
 use crate::error::CompileError;
-use crate::ordering::{bare_key, position_of};
+use crate::ordering::{bare_key, formula_of, position_of, variable_named};
 use crate::result_list::{key_names, result_names};
 use quipu_formula::{FormulaLimits, call_sites, defined_name};
 use quipu_spec::error::Code;
@@ -14,6 +14,41 @@ use quipu_spec::job::{JobSpec, Reduction, SortKey};
 pub(crate) fn is_among(spec: &JobSpec, names: &[String], key: &SortKey) -> bool {
     let name = bare_key(&key.column);
     position_of(&Vec::from_iter(names.iter().map(String::as_str)), spec.old_name(&name)).is_some()
+}
+
+/// Rejects a key of `sort` or `order_by` that is one column's name before `rename`, and another's after it.
+pub(super) fn check_renamed_keys(spec: &JobSpec) -> Result<(), CompileError> {
+    if spec.rename.is_empty() {
+        return Ok(());
+    }
+    let of_groups = [key_names(spec), result_names(spec)].concat();
+    let of_groups = Vec::from_iter(of_groups.iter().map(String::as_str));
+    let (old, new): (Vec<_>, Vec<_>) = spec.rename.iter().map(|(old, new)| (old.as_str(), new.as_str())).unzip();
+    let sorted = if spec.reduces() { &spec.sort[..] } else { spec.row_sort_keys() };
+    let keys = sorted.iter().map(|key| (key, spec.reduces())).chain(spec.order_by.iter().map(|key| (key, false)));
+    for (key, is_of_groups) in keys {
+        let name = bare_key(key.column.trim());
+        let column = |name: &str| {
+            if is_of_groups {
+                position_of(&of_groups, name).map(|at| of_groups[at])
+            } else {
+                variable_named(spec, name)
+            }
+        };
+        let lookup = name.split_once('.').map_or(&*name, |(lookup, _)| lookup);
+        let in_lookup = (!is_of_groups && spec.lookups.contains_key(lookup)).then_some(&*name);
+        let Some(index) = position_of(&new, &name) else { continue };
+        if let (Some(own), Some(renamed)) = (column(&name).or(in_lookup), column(old[index]))
+            && own != renamed
+        {
+            let (own, renamed, new) = (formula_of(own), formula_of(renamed), new[index]);
+            return Err(refuse(Code::BadName)(&format!(
+                "the sort key {name:.80} is ambiguous, because {renamed:.80} is renamed to {new:.80}; write ({own:.80}) or \
+                 ({renamed:.80}), with the parentheses, for a column by its old name"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the function name and the text of each call in a job's formulas. Omits calls of user-defined functions, and
