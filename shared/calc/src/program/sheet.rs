@@ -364,7 +364,8 @@ impl JobProgram {
 
     #[cold]
     fn no_column(&self, name: &str, sheet: &Sheet) -> CompileError {
-        let computed = sheet.formulas.iter().map(|formula| formula.name.as_str()).filter(|name| !name.is_empty());
+        let computed = sheet.formulas.iter().map(|formula| formula.name.as_str());
+        let computed = computed.filter(|name| !name.is_empty() && !name.starts_with('('));
         let names: Vec<&str> =
             self.variables[..self.own_columns()].iter().map(|(name, _)| name.as_str()).chain(computed).collect();
         let mut known = names.iter().take(NAMES_SHOWN_MAX).copied().collect::<Vec<_>>().join(", ");
