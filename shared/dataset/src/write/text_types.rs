@@ -16,6 +16,7 @@ use quipu_calc::table::dataset::common_text_type;
 use quipu_calc::table::{INFER_ROWS_MAX, InferOptions, Inferred, read_sample};
 use quipu_spec::job::{ColumnType, JobKind, RowFormat, TableColumn};
 use std::cell::LazyCell;
+use std::collections::BTreeSet;
 
 /// The maximum number of a run's files that are sampled to find out whether a column has any value.
 const FILES_READ_MAX: usize = 8;
@@ -71,7 +72,14 @@ impl DatasetWriter {
     /// Fails if a column of the last run in `manifest` has values whose type is incompatible with every earlier run.
     pub(super) fn check_text_types(&self, manifest: &Manifest, options: InferOptions) -> Result<(), DatasetError> {
         let Some((own, earlier)) = manifest.runs.split_last() else { return Ok(()) };
-        for (name, new) in own.columns.iter().filter(|(name, _)| !self.is_partition(name)) {
+        // Lists, structs and bytes have no recorded type, and are read as strings.
+        let is_unrecorded_text = |name: &&String| {
+            let is_text = |(head, index): (Inferred, usize)| head.schema.columns[index].ty == ColumnType::String;
+            type_in(own, name).is_none() && self.sampled(own, name, options).is_some_and(is_text)
+        };
+        let (known, string) = (earlier.iter().flat_map(|run| run.columns.keys()), ColumnType::String.name().to_owned());
+        let unrecorded = BTreeSet::from_iter(known).into_iter().filter(is_unrecorded_text).map(|name| (name, &string));
+        for (name, new) in own.columns.iter().chain(unrecorded).filter(|(name, _)| !self.is_partition(name)) {
             let (mut fitting, mut conflicting) = (Vec::new(), Vec::new());
             let sampled = |run| self.sampled(run, name, options);
             let lacks_order = LazyCell::new(|| sampled(own).is_none_or(|(head, index)| head.needs_date_order(index)));

@@ -184,7 +184,7 @@ pub(super) struct Evidence {
     pub(super) booleans: u64,
     /// The number of JSON strings `"NaN"`, `"inf"` and `"-inf"`. They are read as floats if the column's other values
     /// are numbers, and as text otherwise.
-    float_words: u64,
+    pub(super) float_words: u64,
     pub(super) nested: u64,
     /// The counts when cells are parsed as plain numbers, with a decimal point and no thousands separators.
     pub(super) plain: NumberTally,

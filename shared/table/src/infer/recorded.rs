@@ -35,6 +35,10 @@ impl Inferred {
             (ColumnType::Timestamp, ColumnType::String) if seen.iso_moments == seen.filled() => {
                 declare_type(self, index, ty);
             }
+            // JSON has NaN and the infinities as strings.
+            (ColumnType::Float, ColumnType::String) if seen.float_words == seen.filled() => {
+                declare_type(self, index, ty)
+            }
             // `07` is a valid float, but not a valid int.
             (ColumnType::Int, _) if seen.codes > 0 => {}
             (ColumnType::Int | ColumnType::Float, ColumnType::String)
