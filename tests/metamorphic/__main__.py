@@ -14,7 +14,7 @@ from functools import partial, update_wrapper
 from itertools import count
 from pathlib import Path
 
-from . import constants, drift, groups, lookups, ordered, package, services
+from . import constants, detection, drift, groups, lookups, ordered, package, services
 from .fronts import FRONTS, fronts, unavailable
 from .options import ALWAYS, COMMANDS, EXEMPT, Job, formats, jobs_of, options_in_help, options_of
 from .properties import PROPERTIES, Property, strict
@@ -123,7 +123,8 @@ def cases(
     if not only_fronts:
         for command in COMMANDS:
             yield f"{seed}/help/{command}", partial(check_case, tested, every_option, f"{seed}/help/{command}")
-        counts = constants.CHECKS | drift.CHECKS | groups.CHECKS | lookups.CHECKS | ordered.CHECKS | services.CHECKS
+        modules = (constants, detection, drift, groups, lookups, ordered, services)
+        counts = {check: cases for module in modules for check, cases in module.CHECKS.items()}
         counts |= {error_bars: SAMPLES}
         for check, number in counts.items():
             for name in (f"{seed}/{check.__name__}/{n}" for n in range(number)):

@@ -102,7 +102,7 @@ pub use pruning::Conjuncts;
 pub use quadrature::quadrature_point;
 pub use quipu_spec::evaluation::FormulaLimits;
 pub use quipu_syntax::hostile;
-pub use quipu_syntax::spelling::{CallSite, ambiguous_names, call_sites, literal_words};
+pub use quipu_syntax::spelling::{CallSite, ambiguous_names, call_sites, code_ranges, literal_words};
 #[cfg(feature = "wasm")]
 pub use quipu_wasm as wasm;
 pub use roots::RootSearch;

@@ -67,15 +67,38 @@ fn fit_every_branch(
     let fits = fit(spec, columns, &|spec| compile(spec).map(drop));
     if fits {
         fit(spec, columns, &without_warning);
+        avoid_text_results(spec, columns, compile);
     }
     fits
 }
 
-/// Assigns to `columns` the types that make `compile` succeed. Returns false if there are no such types.
-fn fit(spec: &mut JobSpec, columns: &[EmptyColumn], compile: &dyn Fn(&JobSpec) -> Result<(), CompileError>) -> bool {
-    if compile(spec).is_ok() {
-        return true;
+/// If a typed output would have a result as text for its mixed types, gives each string column the first type that makes
+/// fewer results mixed. So `coalesce(x, 0)` makes `x` an int.
+fn avoid_text_results(
+    spec: &mut JobSpec,
+    columns: &[EmptyColumn],
+    compile: &dyn Fn(&JobSpec) -> Result<JobProgram, CompileError>,
+) {
+    let mixed = |program: JobProgram| (program.mixed_column_count(), program.notes().len());
+    let Some(mut least) = compile(spec).ok().filter(|own| !own.stringified_columns().is_empty()).map(mixed) else {
+        return;
+    };
+    let trials = used_columns(spec, columns).into_iter().flat_map(|column| TYPES.map(|ty| (column.clone(), ty)));
+    for (column, ty) in trials.take(ATTEMPTS_MAX) {
+        let mut other = spec.clone();
+        let Some(own) = column_mut(&mut other, &column).filter(|own| own.ty == ColumnType::String) else { continue };
+        own.ty = ty;
+        if let Ok((count, warnings)) = compile(&other).map(mixed)
+            && count < least.0
+            && warnings < least.1
+        {
+            (*spec, least) = (other, (count, warnings));
+        }
     }
+}
+
+/// Returns the `columns` that the job reads.
+fn used_columns(spec: &JobSpec, columns: &[EmptyColumn]) -> Vec<EmptyColumn> {
     let (job_words, mut other) = (words_of(spec), spec.clone());
     let is_word = |name: &str| job_words.iter().any(|word| word.eq_ignore_ascii_case(name));
     let has_null_value = |name: &str| spec.bindings.iter().any(|(own, _)| own == name);
@@ -85,6 +108,15 @@ fn fit(spec: &mut JobSpec, columns: &[EmptyColumn], compile: &dyn Fn(&JobSpec) -
         (Some(name), Some(own)) => is_looked_up(name, &spec.lookups[name].join, own, &is_word),
         (_, None) => false,
     });
+    used
+}
+
+/// Assigns to `columns` the types that make `compile` succeed. Returns false if there are no such types.
+fn fit(spec: &mut JobSpec, columns: &[EmptyColumn], compile: &dyn Fn(&JobSpec) -> Result<(), CompileError>) -> bool {
+    if compile(spec).is_ok() {
+        return true;
+    }
+    let (used, mut other) = (used_columns(spec, columns), spec.clone());
     for column in columns.iter().filter(|(lookup, _)| lookup.is_none()) {
         if let Some(column) = column_mut(&mut other, column) {
             column.ty = TYPES[0];

@@ -205,6 +205,12 @@ pub fn bound_total(spec: &JobSpec) -> Option<&str> {
     spec.bindings.iter().map(|(name, _)| name.as_str()).find(|name| name.ends_with(')') && aggregate_of(name).is_some())
 }
 
+/// Returns whether `call`, a call of the function `name` in a row formula, could be a total or a window function.
+#[doc(hidden)]
+pub fn may_read_other_rows(name: &str, call: &str) -> bool {
+    WindowFunction::from_call(name, call).is_some() || candidate(name, call).is_some()
+}
+
 /// If `call`, a call of the function `name` in a row formula, could be a total, returns its aggregate. Only the text of
 /// the call is examined.
 pub(super) fn candidate(name: &str, call: &str) -> Option<Aggregate> {

@@ -3,7 +3,6 @@
 use super::many::SEARCHED_FILES_MAX;
 use super::part::{PartReader, ReadyPart};
 use crate::error::DatasetError;
-use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::{ColumnRole, Inferred, TableWarning};
 use quipu_spec::job::{TableColumn, TableFormat};
 use std::cell::OnceCell;
@@ -17,8 +16,7 @@ impl PartReader<'_> {
         table: &mut Inferred,
     ) -> Result<Vec<String>, DatasetError> {
         let (usage, failure) = (&self.options.usage, OnceCell::new());
-        let is_copied =
-            |name: &str| usage.copies_all_but.as_ref().is_some_and(|but| !but.iter().any(|own| same_name(own, name)));
+        let is_copied = |name: &str| usage.copies(name);
         let is_sorted = |column: &TableColumn| usage.has(ColumnRole::Sorted, column);
         let is_used = |column: &TableColumn| {
             self.is_named(column) || usage.has(ColumnRole::Key, column) || is_sorted(column) || is_copied(&column.name)

@@ -13,6 +13,8 @@ use super::written::{keep_misread_as_text, restore_types};
 use crate::dir::WrittenTypes;
 use crate::dir::layout::enclosing_dirs;
 use crate::error::DatasetError;
+use quipu_calc::formula::constant;
+use quipu_calc::syntax::is_identifier;
 use quipu_calc::table::cell::is_null_word;
 use quipu_calc::table::columnar::{WideKeySearch, same_name};
 use quipu_calc::table::dataset::{
@@ -174,12 +176,24 @@ impl PartReader<'_> {
         let mut united = match unite_with(&[], options) {
             own if count == listed => own?,
             Ok(mut own) if !usage.wants_other_schema => {
+                // A column such as `e` takes precedence over the constant, whichever files have it.
+                let constants = |table: &Inferred| usage.unknown_names(&table.schema).filter_map(constant).count();
+                if constants(&own) > 0
+                    && let Ok(wider) = unite_with(&excluded(), options)
+                    && constants(&wider) < constants(&own)
+                {
+                    own = wider;
+                }
                 let mut unsettled = own.unsettled_columns(&named, &types);
                 unsettled.retain(|index| {
                     let column = &own.schema.columns[*index];
                     let has = |role| usage.has(role, column);
                     if own.schema.format.is_columnar() {
-                        has(ColumnRole::Calculated) || has(ColumnRole::Compared) || has(ColumnRole::Key)
+                        let is_named = self.is_named(column);
+                        let is_written = usage.writes_text && (is_named || usage.copies(&column.name));
+                        has(ColumnRole::Key)
+                            || (is_named && usage.evaluates(&column.variable, &column.name))
+                            || (is_written && own.is_duration(*index))
                     } else {
                         usage.parses(column) || has(ColumnRole::Sorted)
                     }
@@ -197,6 +211,10 @@ impl PartReader<'_> {
         united.warnings.extend(skipped.into_iter().chain(check_related(&named)?));
         if count < listed {
             united.notes.insert(0, format!("--where leaves {count} of {listed} files to read"));
+            let unknown = usage.unknown_names(&united.schema).find(|name| constant(name).is_none());
+            if let Some(name) = unknown.filter(|name| listed - count > CONSULTED_FILES_MAX && is_identifier(name)) {
+                united.hint_at_excluded(name, listed - count);
+            }
         }
         for (ready, own) in parts.iter_mut().filter(|(_, own)| own.schema.format == TableFormat::Ndjson) {
             let keys = respelled_keys(&united.schema, &own.schema);
@@ -322,7 +340,7 @@ impl PartReader<'_> {
 
     /// Returns whether a formula or `--select` names the column.
     pub(super) fn is_named(&self, column: &TableColumn) -> bool {
-        self.options.usage.words.iter().any(|word| same_name(word, &column.variable) || same_name(word, &column.name))
+        self.options.usage.variables().any(|word| same_name(word, &column.variable) || same_name(word, &column.name))
     }
 
     /// Replaces an NDJSON file with a temporary copy in which `keys` are renamed to the spelling that the table's other

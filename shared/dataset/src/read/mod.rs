@@ -15,6 +15,7 @@ mod local;
 mod local_windows;
 mod many;
 mod meanings;
+mod occurrences;
 mod options;
 mod part;
 mod path_columns;

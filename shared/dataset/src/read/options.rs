@@ -6,10 +6,10 @@ use super::roles::{RoleFinder, keys_as_headers};
 use quipu_calc::formula::{Conjuncts, declare};
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::{LiteralComparison, NameUses};
-use quipu_calc::table::{self, ColumnRole, ColumnRoles, InferRules};
+use quipu_calc::table::{self, ColumnRole, ColumnRoles, InferRules, similar_column};
 use quipu_node::config::LimitsConfig;
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::{Aggregate, JobKind, JobSpec, RowFormat, Scalar, TableColumn, TableFormat};
+use quipu_spec::job::{Aggregate, JobKind, JobSpec, RowFormat, Scalar, TableColumn, TableFormat, TableSchema};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -101,6 +101,7 @@ impl ReadOptions {
             is_sheet,
             calculated: self.usage.calculated.clone(),
             roles: self.usage.roles.clone(),
+            uses_utc_calendar: self.usage.meanings.uses_utc_calendar,
             ..InferRules::default()
         }
     }
@@ -145,6 +146,8 @@ pub struct TableUse {
     pub names_null_text: bool,
     /// If the output has the table's columns without selecting them, the names that it drops or replaces.
     pub copies_all_but: Option<Vec<String>>,
+    /// Whether the job's output is text, which has durations as ints without a unit.
+    pub writes_text: bool,
     /// Whether the job does not compile with the table's [first schema](crate::OpenDataset::has_other_schema).
     pub wants_other_schema: bool,
 }
@@ -202,6 +205,7 @@ impl TableUse {
             comparisons,
             names_null_text,
             copies_all_but,
+            writes_text: !spec.cell_format().is_columnar(),
             calculated,
             roles,
             types_all,
@@ -237,6 +241,11 @@ impl TableUse {
         role.applies(&self.roles, column)
     }
 
+    /// Returns whether the output has the column with this header, without selecting it.
+    pub(super) fn copies(&self, header: &str) -> bool {
+        self.copies_all_but.as_ref().is_some_and(|but| !but.iter().any(|own| same_name(own, header)))
+    }
+
     /// Returns whether a formula reads the column with this variable and header, as opposed to the job copying it.
     pub(super) fn evaluates(&self, variable: &str, header: &str) -> bool {
         self.words.difference(&self.copied_words).any(|word| same_name(word, variable) || same_name(word, header))
@@ -246,7 +255,7 @@ impl TableUse {
     /// output.
     pub(super) fn parses(&self, column: &TableColumn) -> bool {
         let is_named = |word: &String| same_name(word, &column.variable) || same_name(word, &column.name);
-        self.types_all || self.has(ColumnRole::Key, column) || self.words.iter().any(is_named)
+        self.types_all || self.has(ColumnRole::Key, column) || self.variables().any(is_named)
     }
 
     pub(super) fn name_uses(&self) -> NameUses<'_> {
@@ -258,9 +267,24 @@ impl TableUse {
         self.words.iter().filter_map(|word| word.split_once('.')).any(|(outer, _)| same_name(outer, &column.variable))
     }
 
+    /// Returns the `words` that are variables, and so may name columns.
+    pub(super) fn variables(&self) -> impl Iterator<Item = &String> {
+        self.words.difference(&self.meanings.non_variables)
+    }
+
+    /// Returns the variables that the job does not define.
+    fn inputs(&self) -> impl Iterator<Item = &String> {
+        self.variables().filter(|name| !self.meanings.own_names.contains(*name))
+    }
+
     /// Returns whether the job refers to the column or JSON key `header`, or to a value nested in it. Case is ignored.
     pub(super) fn names(&self, header: &str) -> bool {
-        any_names(self.words.difference(&self.meanings.non_inputs), header)
+        any_names(self.inputs(), header)
+    }
+
+    /// Returns the names that the job reads, but neither defines nor finds in `schema`.
+    pub(super) fn unknown_names<'a>(&'a self, schema: &TableSchema) -> impl Iterator<Item = &'a str> {
+        self.inputs().map(String::as_str).filter(|name| similar_column(schema, name).is_none())
     }
 
     /// Returns whether a word of the job equals `header`, whatever it means there.

@@ -1,6 +1,7 @@
 //! Finds how a job's formulas use each name, such as in a calculation, as a key or for sorting. The analysis works on
 //! the formula text, because column types depend on these roles and so nothing can be compiled yet.
 
+use super::occurrences::{Occurrence, WordKind, occurrences};
 use quipu_calc::calendar::parse_date;
 use quipu_calc::formula::call_sites;
 use quipu_calc::ordering::{has_operator, is_computation};
@@ -231,10 +232,9 @@ impl<'j> RoleFinder<'j> {
             }
             calls.push(site.range);
         }
-        for word in words(text) {
-            let start = word.as_ptr().addr() - text.as_ptr().addr();
-            if !calls.iter().any(|call| call.contains(&start)) {
-                self.record(word, reader, &roles_at(&(start..start + word.len())));
+        for Occurrence { word, range, kind } in occurrences(text, self.limits) {
+            if kind == WordKind::Variable && !calls.iter().any(|call| call.contains(&range.start)) {
+                self.record(word, reader, &roles_at(&range));
             }
         }
     }
@@ -299,6 +299,8 @@ mod tests {
             ("x", vec![]),
             ("len(`X`) + 1", vec![]),
             ("x + 1", vec![Calculated]),
+            ("y + 1 /* x */", vec![]),
+            ("x != \"no x\"", vec![]),
             ("x / 2", vec![Calculated, Divided]),
             ("max(x)", vec![Compared]),
             ("1 <= x", vec![Calculated, Bounded]),

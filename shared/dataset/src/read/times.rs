@@ -3,7 +3,7 @@
 use super::many::{InferredPart, SEARCHED_FILES_MAX, SEARCHED_ROWS_MAX};
 use super::part::{PartReader, ReadyPart};
 use crate::error::DatasetError;
-use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
+use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds};
 use quipu_calc::table::dataset::{PartOpener, given_type};
 use quipu_calc::table::{ColumnRole, Inferred, NOTES_MAX, TableWarning};
 use quipu_spec::job::TableFormat;
@@ -59,10 +59,10 @@ impl PartReader<'_> {
     pub(super) fn int96_warnings(&self, parts: &[InferredPart]) -> Vec<TableWarning> {
         let has_int96 = |(_, own): &&InferredPart| own.rows_seen > 0 && !own.int96_columns().is_empty();
         let Some((ready, own)) = parts.iter().find(has_int96) else { return Vec::new() };
-        let (dropped, types) = (self.options.usage.copies_all_but.as_ref(), self.options.types_text());
+        let types = self.options.types_text();
         let warning = |index: &usize| {
             let column = own.schema.columns.get(*index)?;
-            let is_copied = dropped.is_some_and(|dropped| !dropped.iter().any(|own| same_name(own, &column.name)));
+            let is_copied = self.options.usage.copies(&column.name);
             let is_read = self.is_named(column) || self.options.usage.has(ColumnRole::Sorted, column);
             let is_used = (is_copied || is_read) && given_type(&types, &column.name).is_none();
             // The job itself reports an unreadable file.

@@ -46,6 +46,13 @@ pub fn call_sites(text: &str, limits: &FormulaLimits) -> Vec<CallSite> {
     spans(&tokens).into_iter().map(site).collect()
 }
 
+/// Returns the byte ranges of the tokens in `text` other than strings, in order. Returns `None` if it has no valid tokens.
+pub fn code_ranges(text: &str, limits: &FormulaLimits) -> Option<Vec<Range<usize>>> {
+    let tokens = tokens_without_context(text, &limits.effective());
+    let code = tokens.iter().filter(|token| token.kind != Kind::Text);
+    (!tokens.is_empty()).then(|| code.map(|token| token.start..token.end).collect())
+}
+
 /// Replaces calls with variable reads. If the source text of a call, such as `sum(qty)`, is in `variables`, the call's
 /// tokens become one token that reads the variable with that name.
 pub(super) fn read_as_variables(text: &str, tokens: &mut Vec<FormulaToken>, variables: &HashSet<String>) {

@@ -23,7 +23,7 @@ mod rewriter;
 mod sql;
 
 pub use aliases::is_alias;
-pub use call_sites::{CallSite, call_sites};
+pub use call_sites::{CallSite, call_sites, code_ranges};
 pub use detect::{ambiguous_names, is_ambiguous, literal_words};
 pub use lexer::is_spreadsheet;
 

@@ -6,28 +6,7 @@ use super::evidence::{DateTally, Evidence, First, NumberTally};
 use super::rules::{ColumnRole, InferRules};
 use crate::cell::{MomentKind, is_null_word, null_hint, parse_float};
 use crate::names::given_type;
-use quipu_spec::calendar::parse_offset;
 use quipu_spec::job::{ColumnType, DateOrder, NumberFormat, TableColumn, TableFormat};
-
-/// The functions whose result depends on a time zone.
-const CALENDAR_FUNCTIONS: [&str; 13] = [
-    "year",
-    "quarter",
-    "month",
-    "week",
-    "day",
-    "weekday",
-    "yearday",
-    "hour",
-    "minute",
-    "date",
-    "trunc",
-    "date_format",
-    "eomonth",
-];
-/// The prefixes of time zone names, in lowercase.
-const ZONE_AREAS: [&str; 11] =
-    ["utc", "etc", "africa", "america", "antarctica", "asia", "atlantic", "australia", "europe", "indian", "pacific"];
 
 /// Minimum number of digits for a code with a leading `+` or `0` to count as a telephone number.
 const TELEPHONE_DIGITS_MIN: usize = 7;
@@ -252,13 +231,7 @@ impl Settled<'_> {
                 "column {name:?} has times without an offset, which are taken as UTC; --types {name}=string keeps them for {remedy}"
             ));
         }
-        let names = |words: &[&str]| words.iter().any(|word| self.rules.is_in_calculation(word));
-        if reading.moments == Some(MomentKind::Absolute)
-            && seen.has_offsets
-            && names(&CALENDAR_FUNCTIONS)
-            && !names(&ZONE_AREAS)
-            && self.rules.roles.keys().all(|word| parse_offset(word.as_bytes()).is_none())
-        {
+        if reading.moments == Some(MomentKind::Absolute) && seen.has_offsets && self.rules.uses_utc_calendar {
             doubts.push(format!(
                 "column {name:?} has times with an offset, but formulas take them in UTC; give the zone, as in \
                  month({name}, \"Europe/Berlin\")"
@@ -276,7 +249,8 @@ impl Settled<'_> {
             reading.note =
                 Some(format!("column {name:?} has numbers that are stored as text, and keep their spelling"));
             reading.order_doubt = text_order_doubt(name, seen);
-            reading.warning = if is_compared { reading.order_doubt.clone() } else { None };
+            let is_ordered = is_compared || ColumnRole::Bounded.applies(&self.rules.roles, column);
+            reading.warning = if is_ordered { reading.order_doubt.clone() } else { None };
             (reading.column.ty, reading.keeps_text) = (ColumnType::String, true);
             return;
         }

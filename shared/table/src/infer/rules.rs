@@ -73,6 +73,8 @@ pub struct InferRules {
     pub calculated: Option<BTreeSet<String>>,
     /// The ways in which the job uses each column, apart from the calculations listed in `calculated`.
     pub roles: ColumnRoles,
+    /// Whether the job calls a calendar function, such as `month`, and names no time zone.
+    pub uses_utc_calendar: bool,
     /// Whether the first record of a CSV file is known to be its header.
     pub has_header: bool,
     /// The spellings that a dataset's manifest records, by trimmed lowercase header. `numbers` and `date_order`
@@ -89,14 +91,6 @@ impl InferRules {
     pub(crate) fn declared_spelling(&self, column: &TableColumn, detected: Spelling) -> Spelling {
         let recorded = if self.numbers.is_none() { self.recorded_for(&column.name) } else { None };
         spelling_for(column.ty, recorded.unwrap_or(detected))
-    }
-
-    /// Returns whether a lowercase word, such as the name of a function, is known to occur in a calculation.
-    pub(super) fn is_in_calculation(&self, word: &str) -> bool {
-        match &self.calculated {
-            Some(names) => names.contains(word),
-            None => self.roles.get(word).is_some_and(|roles| roles.contains(&ColumnRole::Calculated)),
-        }
     }
 
     /// Returns whether the job calculates with a column, if that is known.
