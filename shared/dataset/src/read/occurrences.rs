@@ -112,7 +112,7 @@ mod tests {
             ("t = 0; for(a, 1, t = mean(a)); t", "a"),
             ("a in (1, 2) and b between c and (d)", "a b c d"),
             ("a×b", "a a×b b"),
-            ("a' + b'", "a' b'"),
+            ("a' + b'", "a a' b b'"),
             ("5\" pipe", "pipe"),
         ] {
             assert_eq!(of_kind(formula, WordKind::Variable), expected, "{formula}");

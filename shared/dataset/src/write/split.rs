@@ -191,7 +191,7 @@ impl Splitter {
             names.iter().position(|name| name == wanted).ok_or_else(|| {
                 let names = names.join(", ");
                 io::Error::other(format!(
-                    "--partition-by: the output has no column {wanted:?}; it has {names}; --set adds one"
+                    "--partition-by: the output has no column {wanted}; it has {names}; --set adds one"
                 ))
             })
         };

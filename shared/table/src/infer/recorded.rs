@@ -37,7 +37,7 @@ impl Inferred {
             }
             // JSON has NaN and the infinities as strings.
             (ColumnType::Float, ColumnType::String) if seen.float_words == seen.filled() => {
-                declare_type(self, index, ty)
+                declare_type(self, index, ty);
             }
             // `07` is a valid float, but not a valid int.
             (ColumnType::Int, _) if seen.codes > 0 => {}
