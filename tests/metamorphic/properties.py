@@ -280,8 +280,8 @@ def strict(trial: Trial, job: Job) -> None:
         require(warnings, f"a job without a warning is refused: {outcome.stderr.strip()}")
         require(job.target == "stdout" or not outcome.files, "a refused job has left its output")
     else:
-        # `--strict-exit` is the option for failed rows.
-        others = [text for text in warnings if not re.search(r"rows? failed", text)]
+        # `--strict-exit` is the option for failed rows, and an unused `--select` leaves the result valid.
+        others = [text for text in warnings if not re.search(r"rows? failed|--select does not choose", text)]
         require(not others, f"--strict passes in spite of: {others}")
         require(cells(trial.rows(job.given("--strict", ""))) == cells(trial.rows(job)), "the rows differ")
 

@@ -9,7 +9,7 @@ use quipu_calc::table::columnar::period_columns;
 use quipu_dataset::words_of;
 use quipu_spec::error::{Code, ErrorKind, ServiceError};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{JobKind, JobSpec, RowFormat};
+use quipu_spec::job::{Aggregate, JobKind, JobSpec, Reduction, RowFormat};
 use std::collections::BTreeSet;
 
 /// A warning or error that applies if a job computes with a column, or groups, joins or sorts by it.
@@ -59,6 +59,19 @@ pub fn column_warnings(
         message => Ok(message),
     };
     caveats.iter().filter(applies).map(warning).chain(units.into_iter().map(Ok)).collect()
+}
+
+/// Returns an advisory if a job selects columns that none of its reductions uses: each has its own argument, and none
+/// reports a row.
+pub fn select_advisory(spec: &JobSpec) -> Option<&'static str> {
+    use Reduction::{Argmax, Argmin, Bottom, Top};
+    let uses_selection =
+        |own: &Aggregate| own.of.is_none() || matches!(own.reduction, Argmin | Argmax | Top { .. } | Bottom { .. });
+    let is_used = !spec.reductions.is_empty()
+        || spec.aggregates.iter().any(uses_selection)
+        || spec.unique.as_ref().is_some_and(Vec::is_empty);
+    (spec.reduces() && !spec.select.is_empty() && !is_used)
+        .then_some("--select does not choose among the results of reductions; --drop omits results")
 }
 
 /// Returns the caveats that can be detected from the schemas of the job's table and lookups.

@@ -34,7 +34,7 @@ mod workbook;
 mod workbook_dir;
 
 pub use attached::prepare_attached;
-pub use caveats::{ColumnCaveat, column_warnings};
+pub use caveats::{ColumnCaveat, column_warnings, select_advisory};
 pub use empty::fit_empty_workbook_columns;
 pub use error::PlanError;
 pub use explain::{PlanOperation, PlanStage};

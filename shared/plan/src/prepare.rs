@@ -1,6 +1,7 @@
 //! Plans a query on a client. The client resolves and uploads the tables that the master cannot read, and leaves the
 //! other tables for the master to resolve.
 
+use crate::caveats::select_advisory;
 use crate::lookups::lookup_use;
 use crate::lower::limit_rows;
 use crate::resolve::ResolveHints;
@@ -172,6 +173,9 @@ impl Planner {
         options: &PlanOptions,
     ) -> Result<PreparedJob, PlanError> {
         let limits = &self.opener.limits.formula;
+        if let Some(text) = select_advisory(&spec) {
+            self.opener.observer.advise(text);
+        }
         let mut tables = JobTables::default();
         if sources.tables().next().is_some() {
             let may_overlap = options.start == JobStart::DuringCopy;

@@ -36,7 +36,9 @@ use quipu_calc::table::columnar::MemoryTable;
 use quipu_calc::totals::{TotalsPass, omitted_rows_warning};
 use quipu_dataset::encode::{ClientSpace, LimitReached, SortLimit};
 use quipu_node::config::Config;
-use quipu_plan::{JobTables, PreparedJob, check_variables, column_warnings, prepare_attached, take_row_window};
+use quipu_plan::{
+    JobTables, PreparedJob, check_variables, column_warnings, prepare_attached, select_advisory, take_row_window,
+};
 use quipu_spec::job::{JobSpec, QueueOptions, RowFormat};
 use quipu_spec::query::Query;
 use shards::ShardRunner;
@@ -130,6 +132,10 @@ impl PlainRun<'_> {
 
     /// Plans a job whose totals are bound.
     fn plan(&self, mut spec: JobSpec, limit: Option<u64>) -> Option<MemoryPlan> {
+        // The planner gives advisories, which strict mode must tell from warnings.
+        if select_advisory(&spec).is_some() {
+            return None;
+        }
         let (limits, mut warnings) = (&self.config.limits.formula, self.ui.given_warnings());
         let output = outline::output_layout(&spec);
         self.host.adapt(&mut spec, limit.is_some(), output, limits).ok()?;

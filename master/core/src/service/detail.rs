@@ -15,6 +15,7 @@ use quipu_master_stages::figures::JobFigures;
 use quipu_master_store::ledger::StoredKind;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::sequencer::unix_ms;
+use quipu_plan::select_advisory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::TierChoice;
@@ -33,6 +34,7 @@ impl MasterService {
         let compile = |spec: &JobSpec| JobProgram::compile(spec, limits, TierChoice::Auto).ok();
         let (program, passes) = (compile(&spec), Vec::from_iter(passes.iter().filter_map(|pass| compile(&pass.job))));
         let notes = passes.iter().chain(&program).flat_map(JobProgram::notes);
+        let notes = notes.chain(select_advisory(&spec).map(String::from));
         let mut warnings = spec.warnings.clone();
         for warning in notes.chain(lost_metadata(&spec, spec.cell_format(), limits)) {
             if !warnings.contains(&warning) {
