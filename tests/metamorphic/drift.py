@@ -45,6 +45,16 @@ PARTITION_QUERIES = [
     "--by=k --reduce=count(k),sum(id)",
     '--null-as=k="a" --where=k=="a" --sort=id',
 ]
+# Queries over a column `e` that the kept partition lacks, and over a duration and a timestamp whose units differ.
+PRUNED_QUERIES = [
+    "--reduce=count(e),sum(id)",
+    "--set=y=coalesce(e,1.5)*id --select=y",
+    "--select=id,d",
+    "--set=y=d+id --select=y",
+    "--by=d --reduce=count(*)",
+    "--types=t=int --set=y=t --select=y",
+    "--set=y=year(t) --select=y",
+]
 
 
 def random_value(rng: Random, ty: pa.DataType) -> object:
@@ -140,4 +150,26 @@ def partition_values(trial: Trial, seed: str) -> None:
     require(lines == expected, f"{lines} in place of {expected}")
 
 
-CHECKS = {drifting_types: 3 * len(QUERIES), close_keys: 2 * len(CLOSE_KEYS), partition_values: len(PARTITION_QUERIES)}
+def pruned_schemas(trial: Trial, seed: str) -> None:
+    """A filter that excludes files gives the output of one that cannot, or warns about them."""
+    rng, query = Random(seed), PRUNED_QUERIES[int(seed.rsplit("/", 1)[1]) % len(PRUNED_QUERIES)]
+    count, files = rng.randint(2, 5), {}
+    kept = rng.randrange(count)
+    other = rng.choice([p for p in range(count) if p != kept])
+    for p in range(count):
+        unit, ticks = "us" if p == other else "ms", rng.sample(range(1, 99), 3)
+        columns = {"id": ticks, "d": pa.array(ticks, pa.duration(unit)), "t": pa.array(ticks, pa.timestamp(unit))}
+        part = pa.table(columns | ({"e": [0.5] * 3} if p == other else {}))
+        files |= {name.replace("t/", f"t/p={p}/"): own for name, own in files_of(Random(seed), [part]).items()}
+    expected, _ = run(trial, files, f"--where=p=={kept}||id<0 {query}")
+    lines, warnings = run(trial, files, f"--where=p=={kept} {query}")
+    warns = any("--where excludes" in text for text in warnings)
+    require((lines == expected) != warns, f"{lines} with {warnings}, in place of {expected}")
+
+
+CHECKS = {
+    drifting_types: 3 * len(QUERIES),
+    close_keys: 2 * len(CLOSE_KEYS),
+    partition_values: len(PARTITION_QUERIES),
+    pruned_schemas: len(PRUNED_QUERIES),
+}
