@@ -89,11 +89,23 @@ pub(crate) fn is_hidden(name: &str) -> bool {
     name.starts_with('.') || (name.starts_with('_') && !name.contains('='))
 }
 
+/// Returns the names of the directories in the path `directory`, without those that a later `..` leaves again.
+pub(crate) fn directory_names(directory: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    for name in directory.split('/').filter(|name| !matches!(*name, "" | ".")) {
+        if name == ".." { _ = names.pop() } else { names.push(name) }
+    }
+    names
+}
+
 /// Returns the `NAME=VALUE` directories in a file's path, outermost first. Both parts are percent-decoded, and the
 /// value is `None` for the null marker.
 pub(crate) fn partition_values(path: &str) -> impl DoubleEndedIterator<Item = (String, Option<String>)> {
     let decoded = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
-    let pairs = directory_of(path).split('/').filter_map(|dir| dir.split_once('=')).filter(|(key, _)| !key.is_empty());
+    let pairs = directory_names(directory_of(path))
+        .into_iter()
+        .filter_map(|dir| dir.split_once('='))
+        .filter(|(key, _)| !key.is_empty());
     pairs.map(move |(key, value)| (decoded(key), (value != NO_VALUE).then(|| decoded(value))))
 }
 
@@ -132,6 +144,15 @@ mod tests {
         let accepted =
             ["", "k=1/", "../", "/", "/k=1/", "k=1/../", "other/"].map(|at| is_run_path(&format!("{at}{name}")));
         assert_eq!(accepted, [true, true, false, false, false, false, false]);
+    }
+
+    #[test]
+    fn directory_that_is_left_again_is_no_partition() {
+        for (path, expected) in
+            [("k=z/../d/a", ""), ("k=z/./../j=1/a", "j"), ("../k=z/x/../a", "k"), ("k=z//j=1/../a", "k")]
+        {
+            assert_eq!(String::from_iter(partition_values(path).map(|(key, _)| key)), expected, "{path}");
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::sheet::differing_sheets_warning;
 use super::versions::DatasetVersion;
 use super::written::{keep_misread_as_text, restore_types};
 use crate::dir::WrittenTypes;
-use crate::dir::layout::enclosing_dirs;
+use crate::dir::layout::{directory_names, enclosing_dirs};
 use crate::error::DatasetError;
 use quipu_calc::formula::constant;
 use quipu_calc::syntax::is_identifier;
@@ -559,7 +559,8 @@ fn shadowed_column(name: &str, own: &Inferred, keys: Option<&[String]>) -> Optio
     let is_no_key = |directory: &&str| {
         keys.zip(directory.split_once('=')).is_some_and(|(keys, (key, _))| keys.iter().all(|own| own != key))
     };
-    above.split('/').chain(directory_of(name)[above.len()..].split('/').filter(is_no_key)).find_map(|directory| {
+    let directories = above.split('/').chain(directory_of(name)[above.len()..].split('/').filter(is_no_key));
+    directories.filter(|directory| directory_names(directory_of(name)).contains(directory)).find_map(|directory| {
         let (key, _) = directory.split_once('=')?;
         let column = own.schema.columns.iter().find(|column| same_name(&column.name, key))?;
         Some(format!(

@@ -6,12 +6,12 @@
 use super::enums::{as_stored, keeps_rows};
 use super::split::{column_types, schema_of, type_name};
 use super::{DatasetWriter, UntypedColumns, empty_results, typed_program};
-use crate::dir::layout::is_final_path;
+use crate::dir::layout::{directory_names, is_final_path};
 use crate::dir::{DatasetDir, DatasetRun, Manifest};
 use crate::{OpenDataset, SharedStorage};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use quipu_calc::table::columnar::{ColumnarFile, Source, same_name, with_categoricals};
-use quipu_calc::table::dataset::common_text_type;
+use quipu_calc::table::dataset::{WrittenColumn, common_text_type};
 use quipu_calc::totals::with_placeholders;
 use quipu_node::objects::is_url;
 use quipu_spec::evaluation::FormulaLimits;
@@ -161,7 +161,7 @@ impl PlannedRun {
         warnings.extend(
             repeated.map(|(_, key)| format!("--partition-by names {key:?} twice, so polars cannot read the rows")),
         );
-        warnings.extend(root.split('/').find_map(|directory| {
+        warnings.extend(directory_names(root).into_iter().find_map(|directory| {
             let (key, _) = directory.split_once('=')?;
             let column = self.schema.fields().iter().map(|field| field.name()).find(|name| same_name(name, key))?;
             Some(format!(
@@ -208,7 +208,33 @@ impl PlannedRun {
 pub(super) fn committed_drift(run: &str, mut manifest: Manifest, dir: &DatasetDir) -> Option<String> {
     let own = manifest.run_like(run).filter(|run| run.has_rows())?.clone();
     manifest.runs.retain(|run| run.id != own.id);
-    FileSchema::committed(&own, &manifest, dir).drift(&manifest, dir)
+    mixed_partition_notation(&own, &manifest, &dir.root)
+        .or_else(|| FileSchema::committed(&own, &manifest, dir).drift(&manifest, dir))
+}
+
+/// Warns if `own` and a run of `manifest` name their directories in different notations. Only the manifest tells which
+/// directory has which, so other programs split one value, or merge two.
+fn mixed_partition_notation(own: &DatasetRun, manifest: &Manifest, root: &str) -> Option<String> {
+    let mut pairs =
+        manifest.partition_by.iter().enumerate().flat_map(|key| manifest.runs.iter().map(move |old| (key, old)));
+    pairs.find_map(|((level, name), old)| {
+        let (one, other) = (own.column(name)?, old.column(name)?);
+        if one.spelling == other.spelling || !one.is_comparable(other) {
+            return None;
+        }
+        let misread = |run: &DatasetRun, written: WrittenColumn, read: WrittenColumn| {
+            let read = WrittenColumn::new(written.ty, read.spelling);
+            run.partition_texts(level, name).into_iter().find(|text| written.key(text) != read.key(text))
+        };
+        let has_values = |run: &DatasetRun| !run.partition_texts(level, name).is_empty();
+        let text = misread(own, one, other).or_else(|| misread(old, other, one))?;
+        (has_values(own) && has_values(old)).then(|| {
+            format!(
+                "the directories of {name:?} in {root} have values in two notations, one as in {text:?}; Quipu reads both, \
+                 but other programs may split or merge partitions; a rewrite with --overwrite gives them one notation"
+            )
+        })
+    })
 }
 
 impl DatasetWriter {
@@ -227,7 +253,10 @@ impl DatasetWriter {
             }
         }
         // A run that is known to match need not read the manifest again.
-        (advisories, extends && planned.is_none_or(|planned| planned.drift(manifest, &self.dir).is_some()))
+        let may_mix_notations = self.splitter.format != RowFormat::Parquet && !keys.is_empty();
+        let may_differ =
+            may_mix_notations || planned.is_none_or(|planned| planned.drift(manifest, &self.dir).is_some());
+        (advisories, extends && may_differ)
     }
 }
 

@@ -72,19 +72,24 @@ impl DatasetWriter {
     /// Fails if a column of the last run in `manifest` has values whose type is incompatible with every earlier run.
     pub(super) fn check_text_types(&self, manifest: &Manifest, options: InferOptions) -> Result<(), DatasetError> {
         let Some((own, earlier)) = manifest.runs.split_last() else { return Ok(()) };
-        // Lists, structs and bytes have no recorded type, and are read as strings.
-        let is_unrecorded_text = |name: &&String| {
-            let is_text = |(head, index): (Inferred, usize)| head.schema.columns[index].ty == ColumnType::String;
-            type_in(own, name).is_none() && self.sampled(own, name, options).is_some_and(is_text)
+        let names = BTreeSet::from_iter(manifest.runs.iter().flat_map(|run| run.columns.keys()));
+        // A column that runs spell differently is checked once, under its new name.
+        let is_due = |name: &&String| {
+            !self.is_partition(name) && (own.columns.contains_key(*name) || type_in(own, name).is_none())
         };
-        let (known, string) = (earlier.iter().flat_map(|run| run.columns.keys()), ColumnType::String.name().to_owned());
-        let unrecorded = BTreeSet::from_iter(known).into_iter().filter(is_unrecorded_text).map(|name| (name, &string));
-        for (name, new) in own.columns.iter().chain(unrecorded).filter(|(name, _)| !self.is_partition(name)) {
+        for name in names.into_iter().filter(is_due) {
+            let Some(new) = type_in(own, name).or_else(|| self.unrecorded_type(own, name, options)) else { continue };
+            let mut typed = Vec::from_iter(earlier.iter().rev().filter_map(|run| Some((run, type_in(run, name)?))));
+            // Only a new name needs the files, so an ordinary append reads none. Earlier releases may record no types.
+            if typed.is_empty() {
+                let latest = earlier.iter().rfind(|run| run.has_rows()).filter(|run| !run.columns.is_empty());
+                typed.extend(latest.and_then(|run| Some((run, self.unrecorded_type(run, name, options)?))));
+            }
             let (mut fitting, mut conflicting) = (Vec::new(), Vec::new());
             let sampled = |run| self.sampled(run, name, options);
             let lacks_order = LazyCell::new(|| sampled(own).is_none_or(|(head, index)| head.needs_date_order(index)));
-            for (run, old) in earlier.iter().rev().filter_map(|run| Some((run, type_in(run, name)?))) {
-                let fits = match (old, new.as_str()) {
+            for (run, old) in typed {
+                let fits = match (old, new) {
                     // The type of a key may depend on rows that are not in the result, so groups are read as strings then.
                     ("string", _) | (_, "string") if self.spec.reduces() => true,
                     // Earlier releases record such decimals as strings.
@@ -105,7 +110,7 @@ impl DatasetWriter {
                 sampled(run).is_some_and(|(mut head, index)| {
                     head.restore_type(index, ColumnType::Timestamp, false);
                     let is_text = head.schema.columns[index].ty == ColumnType::String && !head.needs_date_order(index);
-                    !(is_text && matches!((old, new.as_str()), ("int" | "timestamp", "string")))
+                    !(is_text && matches!((old, new), ("int" | "timestamp", "string")))
                 })
             };
             if let Some((_, old)) = conflicting.into_iter().find(differs) {
@@ -113,6 +118,13 @@ impl DatasetWriter {
             }
         }
         Ok(())
+    }
+
+    /// Returns `string` if `run` has strings in a column for which it recorded no type. Lists, structs and bytes
+    /// have no type in formulas, and are read so.
+    fn unrecorded_type(&self, run: &DatasetRun, column: &str, options: InferOptions) -> Option<&'static str> {
+        let (head, index) = self.sampled(run, column, options)?;
+        (head.schema.columns[index].ty == ColumnType::String).then_some(ColumnType::String.name())
     }
 
     /// Fails if `run` has durations in another unit than a run in `kept`. Readers could not tell their ints apart.
