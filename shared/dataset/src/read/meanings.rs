@@ -3,6 +3,7 @@
 use super::occurrences::{Occurrence, WordKind, occurrences};
 use super::options::words_of;
 use quipu_calc::result_list::with_complete_groups;
+use quipu_calc::table::words;
 use quipu_spec::calendar::parse_offset;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{JobKind, JobSpec};
@@ -37,11 +38,16 @@ pub struct WordMeanings {
     pub(super) own_names: BTreeSet<String>,
     /// The words within strings and comments.
     pub(super) texts: BTreeSet<String>,
-    /// Whether the job calls a calendar function, and names no time zone.
-    pub(super) uses_utc_calendar: bool,
+    has_calendar_call: bool,
+    has_zone: bool,
 }
 
 impl WordMeanings {
+    /// Returns whether the job calls a calendar function, and names no time zone.
+    pub(super) fn uses_utc_calendar(&self) -> bool {
+        self.has_calendar_call && !self.has_zone
+    }
+
     pub(super) fn for_job(spec: &JobSpec, limits: &FormulaLimits) -> Self {
         // The formulas over groups read the table only through the aggregates, which are then all listed.
         let mut rows = with_complete_groups(spec).into_owned();
@@ -49,7 +55,10 @@ impl WordMeanings {
         rows.sort.retain(|_| !spec.reduces());
         let mut meanings = Self::for_formulas(rows.formulas().chain(rows.select.iter().map(String::as_str)), limits);
         meanings.texts.extend(Self::for_formulas(spec.having.as_deref().into_iter(), limits).texts);
-        meanings.uses_utc_calendar = Self::for_formulas(spec.formulas(), limits).uses_utc_calendar;
+        let of_rows = BTreeSet::from_iter(rows.formulas());
+        let of_groups = Self::for_formulas(spec.formulas().filter(|text| !of_rows.contains(text)), limits);
+        meanings.has_calendar_call |= of_groups.has_calendar_call;
+        meanings.has_zone |= of_groups.has_zone;
         let all = words_of(spec);
         meanings.own_names.extend(all.difference(&words_of(&rows)).cloned());
         let unnamed = match &spec.kind {
@@ -75,8 +84,8 @@ impl WordMeanings {
             own_names: BTreeSet::new(),
             non_variables: others.clone().filter(|word| !variables.contains(word)).map(str::to_owned).collect(),
             texts: of_kind(WordKind::Text).map(str::to_owned).collect(),
-            uses_utc_calendar: others.any(|word| is_among(&CALENDAR_FUNCTIONS, word))
-                && !all.iter().any(|own| is_zone(own.word)),
+            has_calendar_call: others.any(|word| is_among(&CALENDAR_FUNCTIONS, word)),
+            has_zone: all.iter().any(|own| is_zone(own.word)),
         }
     }
 
@@ -90,9 +99,11 @@ impl WordMeanings {
         limits: &FormulaLimits,
     ) {
         // A formula that reads its own name replaces the column of that name.
-        let reads =
-            |own: &Occurrence<'_>, name: &str| own.kind == WordKind::Variable && own.word.eq_ignore_ascii_case(name);
-        let new = defined.filter(|(name, text)| !occurrences(text, limits).iter().any(|own| reads(own, name)));
+        let replaces = |name: &str, text: &str| {
+            let is_read = |own: &Occurrence<'_>| own.kind == WordKind::Variable && own.word.eq_ignore_ascii_case(name);
+            words(text).any(|word| word.eq_ignore_ascii_case(name)) && occurrences(text, limits).iter().any(is_read)
+        };
+        let new = defined.filter(|(name, text)| !replaces(name, text));
         let joined = all.iter().filter(|word| word.split_once('.').is_some_and(|(table, _)| tables.contains(&table)));
         self.own_names.extend(new.map(|(name, _)| name.to_owned()).chain(joined.cloned()));
     }

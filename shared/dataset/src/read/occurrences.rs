@@ -1,6 +1,6 @@
 //! Classifies each word of a formula, before the table's columns are known.
 
-use quipu_calc::formula::{CallSite, Formula, call_sites, code_ranges};
+use quipu_calc::formula::{CallSite, Formula, ambiguous_names, call_sites, code_ranges};
 use quipu_calc::table::words;
 use quipu_calc::totals::may_read_other_rows;
 use quipu_spec::evaluation::FormulaLimits;
@@ -73,14 +73,14 @@ fn variables(text: &str, limits: &FormulaLimits) -> Option<BTreeSet<String>> {
 
 /// Returns the variables of a formula in both of its readings: `True` or `[@a]` is a name only if a column has it.
 fn free_names(text: &str, limits: &FormulaLimits) -> Option<Vec<String>> {
-    let among_columns =
-        Formula::parse_among(text, limits, Arc::default(), &Arc::default(), &|name| !name.contains(QUOTES));
+    let among_columns = (!ambiguous_names(text).is_empty())
+        .then(|| Formula::parse_among(text, limits, Arc::default(), &Arc::default(), &|name| !name.contains(QUOTES)));
     let names = |formula: Formula| {
         // In a condition, `a = 1` is a comparison.
         let compared = if text.contains(';') { &[] } else { formula.assigned() };
         [formula.variables(), compared].concat()
     };
-    let readings = [among_columns, Formula::parse(text, limits)].into_iter().flatten();
+    let readings = among_columns.into_iter().chain([Formula::parse(text, limits)]).flatten();
     readings.map(names).reduce(|one, other| [one, other].concat())
 }
 
@@ -111,6 +111,7 @@ mod tests {
             ("'a'", ""),
             ("t = 0; for(a, 1, t = mean(a)); t", "a"),
             ("a in (1, 2) and b between c and (d)", "a b c d"),
+            ("True + not", "True not"),
             ("a×b", "a a×b b"),
             ("a' + b'", "a a' b b'"),
             ("5\" pipe", "pipe"),

@@ -101,7 +101,7 @@ impl ReadOptions {
             is_sheet,
             calculated: self.usage.calculated.clone(),
             roles: self.usage.roles.clone(),
-            uses_utc_calendar: self.usage.meanings.uses_utc_calendar,
+            uses_utc_calendar: self.usage.meanings.uses_utc_calendar(),
             ..InferRules::default()
         }
     }
