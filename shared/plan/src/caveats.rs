@@ -69,6 +69,7 @@ pub fn select_advisory(spec: &JobSpec) -> Option<&'static str> {
         |own: &Aggregate| own.of.is_none() || matches!(own.reduction, Argmin | Argmax | Top { .. } | Bottom { .. });
     let is_used = !spec.reductions.is_empty()
         || spec.aggregates.iter().any(uses_selection)
+        || spec.uncertainty.sensitivity
         || spec.unique.as_ref().is_some_and(Vec::is_empty);
     (spec.reduces() && !spec.select.is_empty() && !is_used)
         .then_some("--select does not choose among the results of reductions; --drop omits results")

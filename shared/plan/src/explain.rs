@@ -3,7 +3,7 @@
 use crate::lower::limit_rows;
 use crate::prepare::add_definitions;
 use crate::resolve::ResolveHints;
-use crate::{JobTables, PlanError, Planner, job_warnings};
+use crate::{JobTables, PlanError, Planner, job_warnings, select_advisory};
 use quipu_calc::formula::FunctionLibrary;
 use quipu_calc::lower::lower_without_row_limit;
 use quipu_calc::program::JobProgram;
@@ -61,6 +61,7 @@ impl Planner {
             let (tables, limits) =
                 (opener.resolve(&mut spec, &sources, &ResolveHints::default())?, &opener.limits.formula);
             let stages = stages(&query, &spec, &tables, limits)?;
+            select_advisory(&spec).iter().for_each(|text| opener.observer.advise(text));
             job_warnings(&spec, limits)?.iter().for_each(|warning| opener.observer.warn(warning));
             Ok(stages)
         })

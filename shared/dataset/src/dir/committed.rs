@@ -1,6 +1,7 @@
 //! Manifest lookups for readers: which files are committed, in which version, and with which types.
 
 use super::layout::{absolute, dataset_dirs};
+use super::manifest::OTHER_TYPE;
 use super::{DatasetDir, DatasetRun, Manifest, StrayFiles};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
@@ -41,7 +42,8 @@ impl WrittenTypes {
     /// Returns whether `column` is a string if its files disagree: if the runs that recorded its type all recorded the
     /// same, or one recorded strings.
     pub(crate) fn may_be_string(&self, column: &str) -> bool {
-        let types = BTreeSet::from_iter(self.by_run.values().filter_map(|(run, _)| run.columns.get(column)));
+        let recorded = self.by_run.values().filter_map(|(run, _)| run.columns.get(column));
+        let types = BTreeSet::from_iter(recorded.filter(|ty| *ty != OTHER_TYPE));
         !self.is_empty() && (types.len() < 2 || types.iter().any(|ty| *ty == ColumnType::String.name()))
     }
 

@@ -8,6 +8,9 @@ use quipu_spec::job::{ColumnType, RowFormat, Spelling};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashSet};
 
+/// The recorded type of lists, structs, bytes and null columns in text. Readers infer such a column.
+pub(crate) const OTHER_TYPE: &str = "other";
+
 /// The maximum number of run IDs that a manifest keeps in each of `replaced` and `aborted`, once the runs' files are
 /// gone.
 const ENDED_RUNS_MAX: usize = 1_000;
@@ -43,7 +46,7 @@ pub(crate) struct DatasetRun {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) types: BTreeMap<String, String>,
     /// The formula type of each output column, including partition columns. It is recorded because directory names and
-    /// text files do not preserve types.
+    /// text files do not preserve types. A column in text files that has none is [`OTHER_TYPE`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) columns: BTreeMap<String, String>,
     /// The spellings of the text columns that are floats or decimals, or are not plain. Empty if all are plain and the

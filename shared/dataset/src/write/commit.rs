@@ -80,6 +80,7 @@ impl DatasetWriter {
             return Err(self.dir.aborted(&self.run.id));
         }
         let (mut run, mut new) = (self.run.clone(), old.clone());
+        self.check_decimal_partitions(&run)?;
         self.correct_partition_types(&mut run);
         let is_alike = (old.format, &old.partition_by) == (format, &partition_by);
         if is_alike && keeps_rows(self.mode) {

@@ -5,9 +5,10 @@
 
 use super::enums::{as_stored, keeps_rows};
 use super::split::{column_types, schema_of, type_name};
+use super::text_types::record_other_types;
 use super::{DatasetWriter, UntypedColumns, empty_results, typed_program};
 use crate::dir::layout::{directory_names, is_final_path};
-use crate::dir::{DatasetDir, DatasetRun, Manifest};
+use crate::dir::{DatasetDir, DatasetRun, Manifest, OTHER_TYPE};
 use crate::{OpenDataset, SharedStorage};
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use quipu_calc::table::columnar::{ColumnarFile, Source, same_name, with_categoricals};
@@ -22,6 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 struct FileSchema {
     /// The Arrow type of each column. It is `None` in text.
     types: BTreeMap<String, Option<String>>,
+    /// The text columns that have no type in formulas. Earlier releases do not record them.
+    others: BTreeSet<String>,
     /// The categorical columns, if they are known.
     categoricals: Option<BTreeSet<String>>,
 }
@@ -33,7 +36,8 @@ impl FileSchema {
             _ => run.columns.keys().map(|name| (name.clone(), None)).collect(),
         };
         types.retain(|name, _| manifest.partition_by.iter().all(|key| key.trim() != name.trim()));
-        Self { types, categoricals }
+        let others = run.columns.iter().filter(|(_, ty)| *ty == OTHER_TYPE && manifest.format != RowFormat::Parquet);
+        Self { types, others: others.map(|(name, _)| name.clone()).collect(), categoricals }
     }
 
     fn committed(run: &DatasetRun, manifest: &Manifest, dir: &DatasetDir) -> Self {
@@ -69,6 +73,7 @@ impl FileSchema {
                     let respelled = self.types.keys().find(|own| same_name(own, name) && !old.types.contains_key(*own));
                     ("present".into(), respelled.map_or("missing".into(), |own| format!("spelled {own:?}")))
                 }
+                (None, _) if self.others.contains(name) => return None,
                 (None, _) => ("missing".into(), "present".into()),
             };
             Some(format!("the column {name:?} is {before} in {root}, and {after} in the new rows"))
@@ -150,7 +155,8 @@ impl PlannedRun {
         let stored = manifest.runs.iter().flat_map(|run| run.types.clone()).collect();
         let fields = self.schema.fields().iter().map(|field| as_stored(field, &stored));
         let types = fields.map(|field| (field.name().clone(), type_name(field.data_type()))).collect();
-        let run = DatasetRun { types, columns: self.columns.clone(), ..DatasetRun::default() };
+        let mut run = DatasetRun { types, columns: self.columns.clone(), ..DatasetRun::default() };
+        record_other_types(&mut run.columns, &self.schema, &manifest.partition_by);
         FileSchema::new(&run, manifest, Some(categoricals(&self.schema))).drift(manifest, dir)
     }
 
@@ -226,12 +232,15 @@ fn mixed_partition_notation(own: &DatasetRun, manifest: &Manifest, root: &str) -
             let read = WrittenColumn::new(written.ty, read.spelling);
             run.partition_texts(level, name).into_iter().find(|text| written.key(text) != read.key(text))
         };
-        let has_values = |run: &DatasetRun| !run.partition_texts(level, name).is_empty();
+        // Digits alone have no notation.
+        let is_spelled = |text: &String| !text.trim_start_matches('-').bytes().all(|byte| byte.is_ascii_digit());
+        let has_notation = |run: &DatasetRun| run.partition_texts(level, name).iter().any(is_spelled);
         let text = misread(own, one, other).or_else(|| misread(old, other, one))?;
-        (has_values(own) && has_values(old)).then(|| {
+        (has_notation(own) && has_notation(old)).then(|| {
             format!(
                 "the directories of {name:?} in {root} have values in two notations, one as in {text:?}; Quipu reads both, \
-                 but other programs may split or merge partitions; a rewrite with --overwrite gives them one notation"
+                 but other programs may split or merge partitions; a rewrite with the same -O and --partition-by gives \
+                 them one notation"
             )
         })
     })

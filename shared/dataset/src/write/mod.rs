@@ -451,7 +451,7 @@ impl DatasetWriter {
         if let Some(program) = &program
             && self.splitter.format != RowFormat::Parquet
         {
-            text_types::record_times(&mut self.run, program);
+            text_types::record_stored_types(&mut self.run, program, &self.splitter.partition_by);
             self.record_decimals(program);
         }
         self.run.spellings = program.map(|program| self.planned_spellings(&program)).unwrap_or_default();

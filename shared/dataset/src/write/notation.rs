@@ -231,7 +231,8 @@ impl DatasetWriter {
     ) -> bool {
         let (other, is_known, mut has_changes) =
             (WrittenColumn::new(own.ty, spelling), self.knows_spellings(run), false);
-        let mut decide = |cell: &str| match (own.key(cell), other.key(cell)) {
+        let mut decide = |cell: &str, is_text: bool| match (own.key(cell), other.key(cell)) {
+            _ if !is_text => None,
             (Some(_), None) => Some(false),
             // The sample was ambiguous, and this cell shows that an earlier release wrote the run with `spelling`.
             (None, Some(_)) if !is_known => Some(true),

@@ -92,13 +92,14 @@ impl DatasetWriter {
         (reader.get_ref().limit() > 0).then_some(None)
     }
 
-    /// Like [`Self::first_record`], for the cells of the column `name`. In JSON, only strings have a spelling.
+    /// Like [`Self::first_record`], for the cells of the column `name`. `find` also gets whether the cell is text,
+    /// which alone has a spelling: any cell of CSV, or a JSON string.
     pub(super) fn first_cell(
         &self,
         file: &DatasetFile,
         name: &str,
         options: InferOptions,
-        find: &mut dyn FnMut(&str) -> Option<bool>,
+        find: &mut dyn FnMut(&str, bool) -> Option<bool>,
     ) -> Option<Option<bool>> {
         if options.format == TableFormat::Csv {
             let mut position = None;
@@ -107,7 +108,7 @@ impl DatasetWriter {
                     position = record.iter().position(|header| same_name(&String::from_utf8_lossy(header), name));
                     return position.is_none().then_some(false);
                 };
-                find(str::from_utf8(record.get(index)?).ok()?)
+                find(str::from_utf8(record.get(index)?).ok()?, true)
             });
         }
         let (mut lines, mut line) = (BufReader::new(self.open_file(file)?), Vec::new());
@@ -115,7 +116,11 @@ impl DatasetWriter {
             let json = standard_json(&line);
             let object: BTreeMap<String, &RawValue> = serde_json::from_slice(&json).ok()?;
             let mut cells = object.iter().filter(|(key, _)| same_name(key, name));
-            if let Some(found) = cells.find_map(|(_, cell)| find(&serde_json::from_str::<String>(cell.get()).ok()?)) {
+            let found = cells.find_map(|(_, cell)| match serde_json::from_str::<Option<String>>(cell.get()) {
+                Ok(text) => find(&text?, true),
+                Err(_) => find(cell.get(), false),
+            });
+            if let Some(found) = found {
                 return Some(Some(found));
             }
             line.clear();

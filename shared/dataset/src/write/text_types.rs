@@ -7,16 +7,16 @@
 use super::run_files::infer_written;
 use super::split::{schema_of, type_name};
 use super::{DatasetWriter, empty_results, typed_program};
-use crate::dir::{DatasetRun, Manifest};
+use crate::dir::{DatasetRun, Manifest, OTHER_TYPE};
 use crate::error::DatasetError;
-use arrow_schema::DataType;
+use arrow_schema::{DataType, Schema};
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::same_name;
-use quipu_calc::table::dataset::common_text_type;
+use quipu_calc::table::dataset::{WrittenColumn, common_text_type};
 use quipu_calc::table::{INFER_ROWS_MAX, InferOptions, Inferred, read_sample};
-use quipu_spec::job::{ColumnType, JobKind, RowFormat, TableColumn};
+use quipu_spec::job::{ColumnType, JobKind, RowFormat, Spelling, TableColumn, TableFormat};
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 /// The maximum number of a run's files that are sampled to find out whether a column has any value.
 const FILES_READ_MAX: usize = 8;
@@ -72,23 +72,12 @@ impl DatasetWriter {
     /// Fails if a column of the last run in `manifest` has values whose type is incompatible with every earlier run.
     pub(super) fn check_text_types(&self, manifest: &Manifest, options: InferOptions) -> Result<(), DatasetError> {
         let Some((own, earlier)) = manifest.runs.split_last() else { return Ok(()) };
-        let names = BTreeSet::from_iter(manifest.runs.iter().flat_map(|run| run.columns.keys()));
-        // A column that runs spell differently is checked once, under its new name.
-        let is_due = |name: &&String| {
-            !self.is_partition(name) && (own.columns.contains_key(*name) || type_in(own, name).is_none())
-        };
-        for name in names.into_iter().filter(is_due) {
-            let Some(new) = type_in(own, name).or_else(|| self.unrecorded_type(own, name, options)) else { continue };
-            let mut typed = Vec::from_iter(earlier.iter().rev().filter_map(|run| Some((run, type_in(run, name)?))));
-            // Only a new name needs the files, so an ordinary append reads none. Earlier releases may record no types.
-            if typed.is_empty() {
-                let latest = earlier.iter().rfind(|run| run.has_rows()).filter(|run| !run.columns.is_empty());
-                typed.extend(latest.and_then(|run| Some((run, self.unrecorded_type(run, name, options)?))));
-            }
+        for (name, new) in own.columns.iter().filter(|(name, _)| !self.is_partition(name)) {
+            let new = as_read(new);
             let (mut fitting, mut conflicting) = (Vec::new(), Vec::new());
             let sampled = |run| self.sampled(run, name, options);
             let lacks_order = LazyCell::new(|| sampled(own).is_none_or(|(head, index)| head.needs_date_order(index)));
-            for (run, old) in typed {
+            for (run, old) in earlier.iter().rev().filter_map(|run| Some((run, type_in(run, name)?))) {
                 let fits = match (old, new) {
                     // The type of a key may depend on rows that are not in the result, so groups are read as strings then.
                     ("string", _) | (_, "string") if self.spec.reduces() => true,
@@ -102,7 +91,10 @@ impl DatasetWriter {
                 if fits { fitting.push(run) } else { conflicting.push((run, old)) }
             }
             let has_values = |run| sampled(run).is_some();
-            if conflicting.is_empty() || !has_values(own) || fitting.into_iter().any(has_values) {
+            let Some((latest, _)) = conflicting.first() else { continue };
+            let has_late_misfit =
+                || latest.column(name).is_some_and(|old| self.has_late_misfit(own, name, old, options));
+            if !(has_values(own) || has_late_misfit()) || fitting.into_iter().any(has_values) {
                 continue;
             }
             // Readers get strings for timestamps with nanoseconds, and for the times of day that some releases record as ints.
@@ -120,11 +112,40 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Returns `string` if `run` has strings in a column for which it recorded no type. Lists, structs and bytes
-    /// have no type in formulas, and are read so.
-    fn unrecorded_type(&self, run: &DatasetRun, column: &str, options: InferOptions) -> Option<&'static str> {
-        let (head, index) = self.sampled(run, column, options)?;
-        (head.schema.columns[index].ty == ColumnType::String).then_some(ColumnType::String.name())
+    /// Returns whether `run`, whose sample has no value in the column `name`, has a later one that `old` cannot read.
+    fn has_late_misfit(&self, run: &DatasetRun, name: &str, old: WrittenColumn, options: InferOptions) -> bool {
+        let mut misfit = |cell: &str, _| (!cell.is_empty() && !old.fits_cell(cell)).then_some(true);
+        let with_rows = run.files.iter().filter(|file| file.rows > 0).enumerate();
+        let mut unseen = with_rows.filter(|(index, file)| *index >= FILES_READ_MAX || file.rows > INFER_ROWS_MAX);
+        unseen.any(|(_, file)| self.first_cell(file, name, options, &mut misfit) == Some(Some(true)))
+    }
+
+    /// Fails if a directory of `run` has a decimal such as `1.125` in a local notation. Such keys are recorded as strings,
+    /// so it would be read, and replaced, as another number.
+    pub(super) fn check_decimal_partitions(&self, run: &DatasetRun) -> Result<(), DatasetError> {
+        let JobKind::Map { schema, .. } = &self.spec.kind else { return Ok(()) };
+        if (schema.format, self.splitter.format) != (TableFormat::Csv, RowFormat::Csv) || self.spec.reduces() {
+            return Ok(());
+        }
+        for (level, name) in self.splitter.partition_by.iter().enumerate() {
+            let copied = schema.columns.iter().find(|own| same_name(&own.name, self.spec.old_name(name)));
+            let copied = copied.filter(|own| !self.spec.set.contains_key(&own.variable));
+            let Some(column) = copied.filter(|own| own.ty == ColumnType::Decimal(None)) else { continue };
+            let [own, plain] =
+                [column.spelling, Spelling::default()].map(|spelling| WrittenColumn::new(column.ty, spelling));
+            let is_ambiguous = |text: &String| own.key(text) != plain.key(text) && own.evident_key(text).is_none();
+            if let Some(text) = run.partition_texts(level, name).into_iter().find(is_ambiguous) {
+                return Err(DatasetError::InvalidData {
+                    message: format!(
+                        "--partition-by: the directory of {name:?} with {text:?} could be read as another number"
+                    ),
+                    hint: Some(
+                        "nothing was committed; declare the places, as in decimal(3), so that the notation is recorded",
+                    ),
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Fails if `run` has durations in another unit than a run in `kept`. Readers could not tell their ints apart.
@@ -168,10 +189,11 @@ impl DatasetWriter {
     }
 }
 
-/// Records how text holds the columns of `program` that formulas read as ints: times of day as strings, and durations
-/// without their unit.
-pub(super) fn record_times(run: &mut DatasetRun, program: &JobProgram) {
+/// Records how text holds the columns of `program` that formulas read as ints, or not at all: times of day as strings,
+/// durations without their unit, and lists, structs and bytes.
+pub(super) fn record_stored_types(run: &mut DatasetRun, program: &JobProgram, partition_by: &[String]) {
     let Some(schema) = empty_results(program).ok().and_then(|header| schema_of(&header).ok()) else { return };
+    record_other_types(&mut run.columns, &schema, partition_by);
     for field in schema.fields() {
         match (field.data_type(), run.columns.get_mut(field.name())) {
             (DataType::Time32(_) | DataType::Time64(_), Some(ty)) => *ty = ColumnType::String.name().into(),
@@ -201,10 +223,22 @@ fn record_durations(run: &mut DatasetRun, name: &str, ty: &DataType) {
     }
 }
 
-/// Returns the name of the type that `run` recorded for `column`.
+/// Adds the columns of `schema` that have no type in formulas, other than partitions, to the `columns` of a text run.
+pub(super) fn record_other_types(columns: &mut BTreeMap<String, String>, schema: &Schema, partition_by: &[String]) {
+    for name in schema.fields().iter().map(|field| field.name()).filter(|name| !partition_by.contains(name)) {
+        columns.entry(name.clone()).or_insert_with(|| OTHER_TYPE.into());
+    }
+}
+
+/// Returns the name of the type that readers get for a `recorded` one.
+fn as_read(recorded: &str) -> &str {
+    if recorded == OTHER_TYPE { ColumnType::String.name() } else { recorded }
+}
+
+/// Returns the name of the type that `run` recorded for `column`, [as it is read](as_read).
 fn type_in<'r>(run: &'r DatasetRun, column: &str) -> Option<&'r str> {
     let respelled = || run.columns.iter().find(|(own, _)| same_name(own, column)).map(|(_, ty)| ty);
-    run.columns.get(column).or_else(respelled).map(String::as_str)
+    run.columns.get(column).or_else(respelled).map(|ty| as_read(ty))
 }
 
 /// Returns whether readers can find a common type for the two named types. An unknown type is assumed to be compatible.
