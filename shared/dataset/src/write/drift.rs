@@ -16,7 +16,7 @@ use quipu_calc::table::dataset::{WrittenColumn, common_text_type};
 use quipu_calc::totals::with_placeholders;
 use quipu_node::objects::is_url;
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::{ColumnType, JobSpec, RowFormat, TableFormat};
+use quipu_spec::job::{ColumnType, JobSpec, RowFormat, Spelling, TableFormat};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The columns that a run's files store.
@@ -228,15 +228,19 @@ fn mixed_partition_notation(own: &DatasetRun, manifest: &Manifest, root: &str) -
         if one.spelling == other.spelling || !one.is_comparable(other) {
             return None;
         }
-        let misread = |run: &DatasetRun, written: WrittenColumn, read: WrittenColumn| {
-            let read = WrittenColumn::new(written.ty, read.spelling);
-            run.partition_texts(level, name).into_iter().find(|text| written.key(text) != read.key(text))
+        let (new_texts, old_texts) = (own.partition_texts(level, name), old.partition_texts(level, name));
+        let misread = |texts: &BTreeSet<String>, written: WrittenColumn, others: &BTreeSet<String>, read: Spelling| {
+            let is_digits = |text: &str| text.trim_start_matches('-').bytes().all(|byte| byte.is_ascii_digit());
+            // Digits alone have no notation, but are another spelling of a whole number with separators.
+            let competes = |text: &str| {
+                let is_whole = written.plain_text(text).is_some_and(|plain| is_digits(&plain));
+                others.iter().any(|other| is_whole || !is_digits(other))
+            };
+            let read = WrittenColumn::new(written.ty, read);
+            texts.iter().find(|text| written.key(text) != read.key(text) && competes(text)).cloned()
         };
-        // Digits alone have no notation.
-        let is_spelled = |text: &String| !text.trim_start_matches('-').bytes().all(|byte| byte.is_ascii_digit());
-        let has_notation = |run: &DatasetRun| run.partition_texts(level, name).iter().any(is_spelled);
-        let text = misread(own, one, other).or_else(|| misread(old, other, one))?;
-        (has_notation(own) && has_notation(old)).then(|| {
+        let text = misread(&new_texts, one, &old_texts, other.spelling);
+        text.or_else(|| misread(&old_texts, other, &new_texts, one.spelling)).map(|text| {
             format!(
                 "the directories of {name:?} in {root} have values in two notations, one as in {text:?}; Quipu reads both, \
                  but other programs may split or merge partitions; a rewrite with the same -O and --partition-by gives \

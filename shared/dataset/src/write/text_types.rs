@@ -76,7 +76,7 @@ impl DatasetWriter {
             let new = as_read(new);
             let (mut fitting, mut conflicting) = (Vec::new(), Vec::new());
             let sampled = |run| self.sampled(run, name, options);
-            let lacks_order = LazyCell::new(|| sampled(own).is_none_or(|(head, index)| head.needs_date_order(index)));
+            let lacks_order = LazyCell::new(|| sampled(own).is_some_and(|(head, index)| head.needs_date_order(index)));
             for (run, old) in earlier.iter().rev().filter_map(|run| Some((run, type_in(run, name)?))) {
                 let fits = match (old, new) {
                     // The type of a key may depend on rows that are not in the result, so groups are read as strings then.
@@ -91,10 +91,21 @@ impl DatasetWriter {
                 if fits { fitting.push(run) } else { conflicting.push((run, old)) }
             }
             let has_values = |run| sampled(run).is_some();
-            let Some((latest, _)) = conflicting.first() else { continue };
-            let has_late_misfit =
-                || latest.column(name).is_some_and(|old| self.has_late_misfit(own, name, old, options));
-            if !(has_values(own) || has_late_misfit()) || fitting.into_iter().any(has_values) {
+            if conflicting.is_empty() || fitting.into_iter().any(has_values) {
+                continue;
+            }
+            if !has_values(own) {
+                let (latest, old) = conflicting[0];
+                let late = latest.column(name).and_then(|column| self.late_misfit(own, name, column, options));
+                if let Some(cell) = late
+                    && has_values(latest)
+                {
+                    return Err(self.refusal(
+                        &format!("whose column {name:?} is {old}, which would misread the value {cell:.80}"),
+                        "nothing was appended; that value follows many empty cells, so sort the rows by its column to have its \
+                         type and notation inferred",
+                    ));
+                }
                 continue;
             }
             // Readers get strings for timestamps with nanoseconds, and for the times of day that some releases record as ints.
@@ -112,12 +123,20 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Returns whether `run`, whose sample has no value in the column `name`, has a later one that `old` cannot read.
-    fn has_late_misfit(&self, run: &DatasetRun, name: &str, old: WrittenColumn, options: InferOptions) -> bool {
-        let mut misfit = |cell: &str, _| (!cell.is_empty() && !old.fits_cell(cell)).then_some(true);
+    /// Returns a cell of the column `name` beyond the sample of `run` that is invalid in `old`, or has another value there
+    /// than in the standard notation.
+    fn late_misfit(&self, run: &DatasetRun, name: &str, old: WrittenColumn, options: InferOptions) -> Option<String> {
+        let (plain, mut found) = (WrittenColumn::new(old.ty, Spelling::default()), None);
+        let mut misfit = |cell: &str, is_text: bool| {
+            let read = if is_text { old } else { WrittenColumn::new(old.ty, Spelling::default()) };
+            let is_changed = || plain.key(cell).is_some_and(|key| read.key(cell) != Some(key));
+            found = (!cell.is_empty() && (!read.fits_cell(cell) || is_changed())).then(|| cell.to_owned());
+            found.as_ref().map(|_| true)
+        };
         let with_rows = run.files.iter().filter(|file| file.rows > 0).enumerate();
         let mut unseen = with_rows.filter(|(index, file)| *index >= FILES_READ_MAX || file.rows > INFER_ROWS_MAX);
-        unseen.any(|(_, file)| self.first_cell(file, name, options, &mut misfit) == Some(Some(true)))
+        unseen.any(|(_, file)| self.first_cell(file, name, options, &mut misfit) == Some(Some(true)));
+        found
     }
 
     /// Fails if a directory of `run` has a decimal such as `1.125` in a local notation. Such keys are recorded as strings,
