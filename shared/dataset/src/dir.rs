@@ -20,8 +20,7 @@ mod strays;
 pub(crate) use abort::marked_runs;
 pub(crate) use committed::{CommittedFiles, WrittenTypes};
 pub(crate) use listing::{Selection, StoredFile};
-pub(crate) use manifest::OTHER_TYPE;
-pub(crate) use manifest::{DatasetRun, Manifest};
+pub(crate) use manifest::{DatasetRun, Manifest, OTHER_TYPE};
 pub(crate) use strays::{StrayFile, StrayFiles};
 
 use crate::error::DatasetError;

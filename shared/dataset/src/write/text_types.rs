@@ -14,6 +14,7 @@ use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::{WrittenColumn, common_text_type};
 use quipu_calc::table::{INFER_ROWS_MAX, InferOptions, Inferred, read_sample};
+use quipu_spec::dataset::DatasetFile;
 use quipu_spec::job::{ColumnType, JobKind, RowFormat, Spelling, TableColumn, TableFormat};
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -95,10 +96,9 @@ impl DatasetWriter {
                 continue;
             }
             if !has_values(own) {
-                let (latest, old) = conflicting[0];
-                let late = latest.column(name).and_then(|column| self.late_misfit(own, name, column, options));
-                if let Some(cell) = late
-                    && has_values(latest)
+                if unsampled_files(own).next().is_some()
+                    && let Some((latest, old)) = conflicting.into_iter().find(|(run, _)| has_values(run))
+                    && let Some(cell) = latest.column(name).and_then(|old| self.late_misfit(own, name, old, options))
                 {
                     return Err(self.refusal(
                         &format!("whose column {name:?} is {old}, which would misread the value {cell:.80}"),
@@ -128,14 +128,12 @@ impl DatasetWriter {
     fn late_misfit(&self, run: &DatasetRun, name: &str, old: WrittenColumn, options: InferOptions) -> Option<String> {
         let (plain, mut found) = (WrittenColumn::new(old.ty, Spelling::default()), None);
         let mut misfit = |cell: &str, is_text: bool| {
-            let read = if is_text { old } else { WrittenColumn::new(old.ty, Spelling::default()) };
+            let read = if is_text { old } else { plain };
             let is_changed = || plain.key(cell).is_some_and(|key| read.key(cell) != Some(key));
             found = (!cell.is_empty() && (!read.fits_cell(cell) || is_changed())).then(|| cell.to_owned());
             found.as_ref().map(|_| true)
         };
-        let with_rows = run.files.iter().filter(|file| file.rows > 0).enumerate();
-        let mut unseen = with_rows.filter(|(index, file)| *index >= FILES_READ_MAX || file.rows > INFER_ROWS_MAX);
-        unseen.any(|(_, file)| self.first_cell(file, name, options, &mut misfit) == Some(Some(true)));
+        unsampled_files(run).any(|file| self.first_cell(file, name, options, &mut misfit) == Some(Some(true)));
         found
     }
 
@@ -206,6 +204,12 @@ impl DatasetWriter {
             }
         }
     }
+}
+
+/// Returns the files of `run` that have rows beyond its sample.
+fn unsampled_files(run: &DatasetRun) -> impl Iterator<Item = &DatasetFile> {
+    let with_rows = run.files.iter().filter(|file| file.rows > 0).enumerate();
+    with_rows.filter(|(index, file)| *index >= FILES_READ_MAX || file.rows > INFER_ROWS_MAX).map(|(_, file)| file)
 }
 
 /// Records how text holds the columns of `program` that formulas read as ints, or not at all: times of day as strings,
