@@ -13,8 +13,8 @@ use crate::staged::{DatasetOptions, DirectOutput, PendingOutput, StagedOutput};
 use crate::{Context, Session, plot, totals, warnings};
 use quipu_api::service::JobView;
 use quipu_calc::table::columnar::drop_row_metadata;
-use quipu_dataset::RunOrigin;
 use quipu_dataset::encode::csv_delimiter;
+use quipu_dataset::{RunOrigin, is_dir};
 use quipu_plan::{
     JobStart, JobTables, OpenTable, PlanOperation, PlanOptions, PlanStage, PreparedJob, limit_rows, take_row_window,
 };
@@ -63,6 +63,7 @@ impl QueryRun {
         let (limit, partition_by) = (query.limit, dataset.partition_by.clone());
         let plan = RowsPlan::new(context, query.reduces(), query.has_groups(), output)?;
         let plan = RowsPlan { limit, ..plan }.staged(context, dataset)?;
+        let partition_by = plan.output_path().is_some_and(is_dir).then_some(partition_by);
         let session = Session::open(context).await?;
         let start = if query.table.is_none() {
             JobStart::AfterInput

@@ -84,8 +84,8 @@ pub struct PlanOptions {
     pub start: JobStart,
     /// When the job's shared tables are resolved.
     pub resolution: Resolution,
-    /// The columns by which the client partitions the output.
-    pub partition_by: Vec<String>,
+    /// If the client writes a dataset, or will have workers write one, its partition columns.
+    pub partition_by: Option<Vec<String>>,
     /// Whether the query has an idempotency key, and so must give the same spec every time.
     pub is_repeatable: bool,
 }

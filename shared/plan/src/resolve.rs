@@ -43,8 +43,8 @@ impl JobTables {
 /// Information about how a job uses its table that is needed to open the table, but is not recorded in the spec.
 #[derive(Default)]
 pub(crate) struct ResolveHints {
-    /// The columns by which a client partitions the output.
-    pub(crate) partition_by: Vec<String>,
+    /// See [`PlanOptions::partition_by`](crate::PlanOptions::partition_by).
+    pub(crate) partition_by: Option<Vec<String>>,
     /// Whether the job may start while its table is still being copied.
     pub(crate) may_overlap: bool,
 }
@@ -117,7 +117,9 @@ impl TableOpener {
     }
 
     fn table_use(&self, spec: &JobSpec, sources: &JobSources, lookups: &OpenLookups, hints: &ResolveHints) -> TableUse {
-        let mut usage = TableUse::for_partitioned(spec, partitions_of(spec, hints), &self.limits);
+        let partitions = partitions_of(spec, hints);
+        let mut usage = TableUse::for_partitioned(spec, partitions.unwrap_or_default(), &self.limits);
+        usage.records_types = partitions.is_some();
         usage.replaced_nulls = sources.null_as.iter().map(|(name, _)| name.clone()).collect();
         keep_text_keys(&mut usage, spec, lookups);
         let JobKind::Map { formula, name, condition, .. } = &spec.kind else { return usage };
@@ -167,8 +169,9 @@ pub(crate) fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) ->
     Ok(())
 }
 
-fn partitions_of<'a>(spec: &'a JobSpec, hints: &'a ResolveHints) -> &'a [String] {
-    spec.sink.as_ref().map_or(&hints.partition_by, |sink| &sink.partition_by)
+/// Returns the partition columns of the job's output, if that is a dataset.
+fn partitions_of<'a>(spec: &'a JobSpec, hints: &'a ResolveHints) -> Option<&'a [String]> {
+    spec.sink.as_ref().map(|sink| &sink.partition_by[..]).or(hints.partition_by.as_deref())
 }
 
 /// Returns false if the output is partitioned by a column that it would copy from the table, and `schema` lacks it.
@@ -179,7 +182,7 @@ fn has_partition_columns(spec: &JobSpec, hints: &ResolveHints, schema: &TableSch
     };
     spec.reduces()
         || !spec.select.is_empty()
-        || partitions_of(spec, hints).iter().all(|name| exists(spec.old_name(name)))
+        || partitions_of(spec, hints).into_iter().flatten().all(|name| exists(spec.old_name(name)))
 }
 
 /// Adds the replacement values in `null_as` to the job's bindings. A binding with the name of a column replaces that

@@ -1,6 +1,7 @@
 //! Reads beyond the sample from which types are inferred, to find the types of empty columns and to check float keys.
 
 use super::part::{PartReader, ReadyPart};
+use crate::dir::WrittenTypes;
 use crate::error::DatasetError;
 use bytes::Bytes;
 use quipu_calc::table::dataset::{PartOpener, given_type};
@@ -35,23 +36,39 @@ impl PartReader<'_> {
     }
 
     /// Reads up to [`INFER_BYTES_MAX`] bytes of the text files to infer the types of columns that the job needs but
-    /// that are empty in every file's sample.
-    pub(super) fn fill_empty_columns(&self, parts: &mut [(ReadyPart, Arc<Inferred>)]) -> Result<(), DatasetError> {
+    /// that are empty in the sample of every file, or of every file that was `written` with the same type.
+    pub(super) fn fill_empty_columns(
+        &self,
+        parts: &mut [(ReadyPart, Arc<Inferred>)],
+        written: &WrittenTypes,
+    ) -> Result<(), DatasetError> {
         if parts.iter().all(|(_, part)| part.empty.is_empty() || part.schema.format.is_columnar()) {
             return Ok(());
         }
+        // A column without values is recorded as a string.
+        let recorded = |ready: &ReadyPart, column: &TableColumn| {
+            written.get(&ready.part.name, &column.name).filter(|ty| *ty != ColumnType::String)
+        };
+        // Each column with values is listed without a type, and with its written one.
         let mut filled = HashSet::new();
-        for (_, part) in &*parts {
+        for (ready, part) in &*parts {
             let own =
                 part.schema.columns.iter().enumerate().filter(|(index, _)| part.empty.binary_search(index).is_err());
-            filled.extend(own.map(|(_, column)| folded_name(column)));
+            for (_, column) in own {
+                filled.extend([None, recorded(ready, column)].map(|ty| (folded_name(column), ty)));
+            }
         }
         let (usage, types, mut bytes_left) = (&self.options.usage, self.options.types_text(), INFER_BYTES_MAX);
         for (ready, part) in parts.iter_mut().filter(|(_, part)| !part.is_whole && !part.schema.format.is_columnar()) {
             let is_needed = |index: &usize| {
                 let column = &part.schema.columns[*index];
-                let is_read = usage.parses(column) || usage.reads_all || usage.has(ColumnRole::Sorted, column);
-                is_read && !filled.contains(&folded_name(column)) && given_type(&types, &column.name).is_none()
+                let is_read = usage.parses(column)
+                    || usage.reads_all
+                    || usage.has(ColumnRole::Sorted, column)
+                    || (usage.records_types && usage.copies(&column.name));
+                is_read
+                    && !filled.contains(&(folded_name(column), recorded(ready, column)))
+                    && given_type(&types, &column.name).is_none()
             };
             let indices: Vec<usize> = part.empty.iter().copied().filter(is_needed).collect();
             if indices.is_empty() {

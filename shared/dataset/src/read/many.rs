@@ -73,7 +73,7 @@ impl PartReader<'_> {
             let ready = self.prepare(file, Vec::new(), self.options.usage.may_overlap)?;
             let inferred = self.infer(&ready, INFER_ROWS_MAX).map_err(failure)?;
             let mut parts = [(ready, Arc::new(inferred))];
-            self.fill_empty_columns(&mut parts)?;
+            self.fill_empty_columns(&mut parts, written)?;
             restore_types(&mut parts, written, &self.options.types_text());
             let cuts = self.int96_warnings(&parts);
             advisories.extend(self.empty_pages_warning(&parts));
@@ -146,7 +146,7 @@ impl PartReader<'_> {
         if parts.is_empty() {
             return Err(DatasetError::data("all files of the table are empty"));
         }
-        self.fill_empty_columns(&mut parts)?;
+        self.fill_empty_columns(&mut parts, written)?;
         restore_types(&mut parts, written, &self.options.types_text());
         let skipped = drop_other_texts(&mut parts, paths);
         let named: Vec<_> = parts.iter().map(|(ready, inferred)| (ready.part.name.as_str(), &**inferred)).collect();

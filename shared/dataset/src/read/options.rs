@@ -148,6 +148,8 @@ pub struct TableUse {
     pub copies_all_but: Option<Vec<String>>,
     /// Whether the job's output is text, which has durations as ints without a unit.
     pub writes_text: bool,
+    /// Whether the job's output is a dataset, whose manifest records the types of copied columns too.
+    pub records_types: bool,
     /// Whether the job does not compile with the table's [first schema](crate::OpenDataset::has_other_schema).
     pub wants_other_schema: bool,
 }

@@ -3,6 +3,7 @@
 use super::many::{InferredPart, Valued};
 use crate::dir::WrittenTypes;
 use crate::error::DatasetError;
+use quipu_calc::table::cell::MomentKind;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::{WrittenColumn, declare_type, given_type};
 use quipu_calc::table::{Inferred, TableWarning};
@@ -78,8 +79,15 @@ fn unite_moments(parts: &mut [InferredPart], written: &WrittenTypes, name: &str)
         matches!(recorded, ColumnType::Date | ColumnType::Timestamp).then_some((index, kind))
     };
     let found = Vec::from_iter(parts.iter().map(find));
+    // Times beyond an empty sample may lack an offset.
+    let has_unseen_times = parts.iter().any(|(ready, part)| {
+        let mut empty = part.empty.iter().map(|index| &part.schema.columns[*index].name);
+        let is_timestamp = |own: &String| written.get(&ready.part.name, own) == Some(ColumnType::Timestamp);
+        !part.is_whole && empty.any(|own| same_name(own, name) && is_timestamp(own))
+    });
     let mut kinds = found.iter().flatten().map(|(_, kind)| *kind);
-    if kinds.next().is_none_or(|first| kinds.all(|kind| first.with(kind).is_some())) {
+    let hides_mixture = has_unseen_times && kinds.clone().any(|kind| kind == MomentKind::Absolute);
+    if !hides_mixture && kinds.next().is_none_or(|first| kinds.all(|kind| first.with(kind).is_some())) {
         return;
     }
     for ((_, part), found) in parts.iter_mut().zip(found) {

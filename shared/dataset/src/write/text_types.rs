@@ -13,14 +13,14 @@ use arrow_schema::{DataType, Schema};
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::{WrittenColumn, common_text_type};
-use quipu_calc::table::{INFER_ROWS_MAX, InferOptions, Inferred, read_sample};
-use quipu_spec::dataset::DatasetFile;
+use quipu_calc::table::{INFER_BYTES_MAX, INFER_ROWS_MAX, InferOptions, Inferred, read_sample};
 use quipu_spec::job::{ColumnType, JobKind, RowFormat, Spelling, TableColumn, TableFormat};
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::io::Read;
 
-/// The maximum number of a run's files that are sampled to find out whether a column has any value.
-const FILES_READ_MAX: usize = 8;
+/// The number of bytes of each file that are searched for a column's values.
+const SAMPLED_BYTES: u64 = INFER_BYTES_MAX as u64;
 
 impl DatasetWriter {
     /// Records a partition column of `run` as a string if one of its values does not fit the type that was inferred for
@@ -92,12 +92,14 @@ impl DatasetWriter {
                 if fits { fitting.push(run) } else { conflicting.push((run, old)) }
             }
             let has_values = |run| sampled(run).is_some();
-            if conflicting.is_empty() || fitting.into_iter().any(has_values) {
+            if conflicting.is_empty()
+                || self.find_value(own, name, options, &|_, _| true).is_none()
+                || fitting.into_iter().any(has_values)
+            {
                 continue;
             }
             if !has_values(own) {
-                if unsampled_files(own).next().is_some()
-                    && let Some((latest, old)) = conflicting.into_iter().find(|(run, _)| has_values(run))
+                if let Some((latest, old)) = conflicting.into_iter().find(|(run, _)| has_values(run))
                     && let Some(cell) = latest.column(name).and_then(|old| self.late_misfit(own, name, old, options))
                 {
                     return Err(self.refusal(
@@ -123,17 +125,30 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Returns a cell of the column `name` beyond the sample of `run` that is invalid in `old`, or has another value there
-    /// than in the standard notation.
+    /// Returns a cell of the column `name` in `run` that is invalid in `old`, or has another value there than in the
+    /// standard notation.
     fn late_misfit(&self, run: &DatasetRun, name: &str, old: WrittenColumn, options: InferOptions) -> Option<String> {
-        let (plain, mut found) = (WrittenColumn::new(old.ty, Spelling::default()), None);
-        let mut misfit = |cell: &str, is_text: bool| {
+        let plain = WrittenColumn::new(old.ty, Spelling::default());
+        self.find_value(run, name, options, &|cell, is_text| {
             let read = if is_text { old } else { plain };
-            let is_changed = || plain.key(cell).is_some_and(|key| read.key(cell) != Some(key));
-            found = (!cell.is_empty() && (!read.fits_cell(cell) || is_changed())).then(|| cell.to_owned());
+            !read.fits_cell(cell) || plain.key(cell).is_some_and(|key| read.key(cell) != Some(key))
+        })
+    }
+
+    /// Returns the first value of the column `name` in `run` that `is_wanted`.
+    fn find_value(
+        &self,
+        run: &DatasetRun,
+        name: &str,
+        options: InferOptions,
+        is_wanted: &dyn Fn(&str, bool) -> bool,
+    ) -> Option<String> {
+        let mut found = None;
+        let mut check = |cell: &str, is_text: bool| {
+            found = (!cell.is_empty() && is_wanted(cell, is_text)).then(|| cell.to_owned());
             found.as_ref().map(|_| true)
         };
-        unsampled_files(run).any(|file| self.first_cell(file, name, options, &mut misfit) == Some(Some(true)));
+        run.files.iter().any(|file| self.first_cell(file, name, options, &mut check) == Some(Some(true)));
         found
     }
 
@@ -179,16 +194,21 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Returns the first rows of one of the run's files, staged or published, in which `column` has a value, and the
+    /// Returns the schema of one of the run's files, staged or published, in whose sample `column` has a value, and the
     /// column's index.
     fn sampled(&self, run: &DatasetRun, column: &str, options: InferOptions) -> Option<(Inferred, usize)> {
-        for file in run.files.iter().filter(|file| file.rows > 0).take(FILES_READ_MAX) {
+        for file in run.files.iter().filter(|file| file.rows > 0) {
             let sample = self.open_file(file).and_then(|file| read_sample(file, options, INFER_ROWS_MAX).ok());
-            let Some(head) = sample.and_then(|(head, is_whole)| infer_written(&head, is_whole, options)) else {
+            let Some(mut head) = sample.and_then(|(head, is_whole)| infer_written(&head, is_whole, options)) else {
                 continue;
             };
-            let index = head.schema.columns.iter().position(|own| same_name(&own.name, column));
-            if let Some(index) = index.filter(|index| !head.empty.contains(index)) {
+            let Some(index) = head.schema.columns.iter().position(|own| same_name(&own.name, column)) else { continue };
+            if head.empty.contains(&index) && !head.is_whole {
+                let (mut source, mut bytes) = (self.open_file(file)?.take(SAMPLED_BYTES), Vec::new());
+                source.read_to_end(&mut bytes).ok()?;
+                head.fill_empty(&[index], &bytes, bytes.len() as u64 >= file.bytes);
+            }
+            if !head.empty.contains(&index) {
                 return Some((head, index));
             }
         }
@@ -204,12 +224,6 @@ impl DatasetWriter {
             }
         }
     }
-}
-
-/// Returns the files of `run` that have rows beyond its sample.
-fn unsampled_files(run: &DatasetRun) -> impl Iterator<Item = &DatasetFile> {
-    let with_rows = run.files.iter().filter(|file| file.rows > 0).enumerate();
-    with_rows.filter(|(index, file)| *index >= FILES_READ_MAX || file.rows > INFER_ROWS_MAX).map(|(_, file)| file)
 }
 
 /// Records how text holds the columns of `program` that formulas read as ints, or not at all: times of day as strings,
