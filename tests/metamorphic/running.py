@@ -38,6 +38,8 @@ class Outcome:
     # The output by path, without a dataset's manifest.
     files: dict[str, bytes]
     rejects: bytes | None
+    # The dataset's manifest and other hidden files, by path.
+    hidden: dict[str, bytes]
 
     @property
     def stdout(self) -> str:
@@ -93,15 +95,15 @@ class Trial:
             check=False,
         )
         paths = [*directory.glob("out.*"), *directory.glob("out/**/*")]
-        files = {
-            str(p.relative_to(directory)): p.read_bytes() for p in paths if p.is_file() and "_quipu" not in p.parts
-        }
+        files = {str(p.relative_to(directory)): p.read_bytes() for p in paths if p.is_file()}
+        hidden = {name: files.pop(name) for name in list(files) if "/_quipu/" in name}
         rejects = directory / "rejects.csv"
         outcome = Outcome(
             done.returncode,
             done.stderr.decode(),
             files if command.output else {"-": done.stdout},
             rejects.read_bytes() if rejects.exists() else None,
+            hidden,
         )
         shutil.rmtree(directory)
         return outcome
