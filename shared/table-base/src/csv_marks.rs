@@ -1,7 +1,7 @@
-//! Copies selected fields of each CSV record. The fields are located by counting delimiters in bitmaps, so the bytes of
-//! the other fields are never visited.
+//! Locates and copies selected fields of CSV records through bitmaps of their delimiters, so the bytes of the other
+//! fields are never visited.
 
-use crate::csv_record::is_blank_line;
+use crate::csv_record::{Field, is_blank_line};
 use crate::scan::{BLOCK, Marks, ScanState, WINDOW, scan_fields};
 use std::ops::Range;
 
@@ -41,6 +41,30 @@ impl ChunkMarks {
             self.ends.extend_from_slice(&marks.ends[..words]);
         }
         self.delimiters.extend([0; 2]);
+    }
+
+    /// Returns the offset after the last line end, or 0 if there is none.
+    pub fn lines_end(&self) -> usize {
+        let word = self.ends.iter().rposition(|ends| *ends != 0);
+        word.map_or(0, |word| (word + 1) * BLOCK - self.ends[word].leading_zeros() as usize)
+    }
+
+    /// Returns the field that contains `position`, or ends there. It must be before [`Self::lines_end`].
+    #[inline]
+    pub fn field_at(&self, position: usize) -> Field {
+        let stops = |word: usize| self.delimiters[word] | self.ends[word];
+        let (word, later) = (position / BLOCK, u64::MAX << (position % BLOCK));
+        let (mut first, mut before) = (word, stops(word) & !later);
+        while before == 0 && first > 0 {
+            first -= 1;
+            before = stops(first);
+        }
+        let (mut last, mut after) = (word, stops(word) & later);
+        while after == 0 {
+            last += 1;
+            after = stops(last);
+        }
+        ((first + 1) * BLOCK - before.leading_zeros() as usize..last * BLOCK + after.trailing_zeros() as usize).into()
     }
 
     /// Returns the position after the next `count` delimiters from `position`. That many delimiters must exist.

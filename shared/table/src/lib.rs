@@ -61,9 +61,10 @@ pub use json_record::standard_json;
 pub(crate) use json_record::{JsonCursor, KeySink, scan_object};
 #[doc(hidden)]
 pub use quipu_table_base::STRING_CELL_BYTES_MAX;
-pub(crate) use quipu_table_base::csv_record;
 #[doc(hidden)]
-pub use quipu_table_base::csv_record::{CsvCursor, CsvRecord, Field};
+pub use quipu_table_base::csv_marks::ChunkMarks;
+pub(crate) use quipu_table_base::csv_record;
+pub use quipu_table_base::csv_record::{CsvCursor, CsvRecord, Field, is_blank_line};
 pub(crate) use quipu_table_base::{COLUMNS_MAX, HEADER_BYTES_MAX, names, scan, shorten};
 
 use quipu_columnar::format_name;

@@ -5,9 +5,10 @@
 
 use super::dialect::{Dialect, HEAD_BYTES, Quote};
 use super::requote::StandardQuotes;
+use memchr::memmem::Finder;
 use quipu_calc::render::record::csv_line;
 use quipu_calc::table::cell::trim;
-use quipu_calc::table::{CsvCursor, CsvRecord, Field, RECORD_BYTES_MAX, TextLayout};
+use quipu_calc::table::{ChunkMarks, CsvCursor, CsvRecord, Field, RECORD_BYTES_MAX, TextLayout, is_blank_line};
 use std::collections::VecDeque;
 use std::io::{self, BufRead, Read, Write};
 use std::ops::Range;
@@ -73,12 +74,16 @@ impl<'a> RecordEditor<'a> {
     }
 
     fn copy(mut self, source: &mut dyn Read, chunk_bytes: usize, out: &mut dyn Write) -> io::Result<()> {
-        let mut input = Vec::new();
+        let (mut input, mut marks) = (Vec::new(), ChunkMarks::default());
         loop {
             // A long record is scanned again after each read, so the reads grow with it.
             let wanted = chunk_bytes.max(input.len());
             let is_last = source.take(wanted as u64).read_to_end(&mut input)? < wanted;
-            let used = self.edit(&input, is_last)?;
+            let searches = !is_last && self.edits_only_nulls() && {
+                marks.scan(&input, self.layout.delimiter);
+                !marks.may_have_stray_quote
+            };
+            let used = if searches { self.edit_nulls(&input, &marks)? } else { self.edit(&input, is_last)? };
             input.drain(..used);
             let is_before_header = self.columns.is_none() && !is_last;
             let ready = self.footer.front().copied().unwrap_or(if is_before_header { 0 } else { self.text.len() });
@@ -94,6 +99,52 @@ impl<'a> RecordEditor<'a> {
                 )));
             }
         }
+    }
+
+    /// Returns whether the remaining records change only where their bytes contain one of the `nulls`.
+    fn edits_only_nulls(&self) -> bool {
+        let Dialect { comment, pad, skip_footer, .. } = *self.dialect;
+        self.columns.is_some()
+            && (comment, pad, skip_footer, self.layout.width) == (None, false, 0, None)
+            && self.nulls.iter().all(|null| !null.is_empty() && !null.contains('"'))
+    }
+
+    /// Like [`Self::edit`], but searches for the `nulls` instead of splitting every record.
+    fn edit_nulls(&mut self, input: &[u8], marks: &ChunkMarks) -> io::Result<usize> {
+        let (input, delimiter) = (&input[..marks.lines_end()], self.layout.delimiter);
+        let find = |finder: &Finder<'_>, from: usize| finder.find(&input[from..]).map_or(input.len(), |at| from + at);
+        let finders = self.nulls.iter().map(|null| Finder::new(null).into_owned());
+        let mut matches = Vec::from_iter(finders.map(|finder| (find(&finder, 0), finder)));
+        let mut fields = Vec::new();
+        self.copied = 0;
+        while let Some(position) = matches.iter().map(|(at, _)| *at).min().filter(|at| *at < input.len()) {
+            let field = marks.field_at(position);
+            let Range { start, mut end } = field.range();
+            let filled = input[..start].iter().rposition(|byte| ![b' ', b'\t', delimiter].contains(byte));
+            if filled.is_none_or(|before| is_line_end(&input[before])) {
+                // Only blanks precede the field, so the whole line may become blank.
+                let start = filled.map_or(0, |before| before + 1);
+                fields.clear();
+                fields.push(marks.field_at(start));
+                end = fields[0].range().end;
+                while input[end] == delimiter {
+                    fields.push(marks.field_at(end + 1));
+                    end = fields[fields.len() - 1].range().end;
+                }
+                if !is_blank_line(&input[start..end], delimiter) {
+                    let record =
+                        CsvRecord { range: start..end, fields: fields.len(), unclosed: false, is_joined: false };
+                    self.add(input, &record, &fields)?;
+                }
+            } else if self.is_null_text(input, field) {
+                self.replace(input, field.range(), b"");
+            }
+            for (at, finder) in matches.iter_mut().filter(|(at, _)| *at <= end) {
+                *at = find(finder, end + 1);
+            }
+        }
+        self.replace(input, input.len()..input.len(), b"");
+        Ok(input.len())
     }
 
     /// Converts the complete lines of `input`, and returns their length.
@@ -238,6 +289,17 @@ mod tests {
         fn options_without_effect_copy_every_byte(text in "[a,\" \r\n]{0,60}", chunk_bytes in 1..70_usize) {
             let dialect = Dialect { null: vec!["NA".into()], comment: Some(b'#'), ..Dialect::default() };
             assert_eq!(edited(&dialect, &text, chunk_bytes), text);
+        }
+
+        #[test]
+        fn search_finds_the_nulls_of_split_records(
+            text in "((|n|nn|-|a|an|a-|\"n\"|\" - \"|\"a,n\n\"|\"n\"\"\"|\"n\"n| n| ){1,2}(,|,|\n|\r\n)){0,90}",
+            null in proptest::sample::subsequence(&["n", "-", "nn", "a,n", " ", ","], 0..4),
+            chunk_bytes in 1..150_usize,
+            no_header: bool,
+        ) {
+            let dialect = Dialect { null: null.into_iter().map(Into::into).collect(), no_header, ..Dialect::default() };
+            assert_eq!(edited(&dialect, &text, chunk_bytes), edited(&dialect, &text, CHUNK_BYTES));
         }
 
         #[test]
