@@ -9,7 +9,7 @@ use quipu_calc::totals::{has_earlier_pass, with_placeholders};
 use quipu_dataset::words_of;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableColumn};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, RowFormat, TableColumn};
 use quipu_spec::lookup::LookupJoin;
 use quipu_workbook::{BookSchemas, Workbook};
 use std::cmp::Reverse;
@@ -38,26 +38,33 @@ type EmptyColumn = (Option<String>, usize);
 
 /// If the job does not compile, searches for types for the empty columns (provisionally typed as strings) with which
 /// the job compiles. `empty` holds the indexes of the empty columns in the job's input table, and `lookups` holds the
-/// open lookup tables.
-pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &OpenLookups, limits: &FormulaLimits) {
+/// open lookup tables. With `as_typed`, text output gets the types that Parquet output would.
+pub(crate) fn fit_empty_columns(
+    spec: &mut JobSpec,
+    empty: &[usize],
+    lookups: &OpenLookups,
+    as_typed: bool,
+    limits: &FormulaLimits,
+) {
     let compile = |spec: &JobSpec| JobProgram::compile(&spec.shard_spec(), limits, TierChoice::Auto);
     let mut columns: Vec<EmptyColumn> = empty.iter().map(|index| (None, *index)).collect();
     for (name, table) in lookups {
         let is_text = |index: &&usize| table.schema.columns[**index].ty == ColumnType::String;
         columns.extend(table.empty.iter().filter(is_text).map(|index| (Some(name.clone()), *index)));
     }
-    if columns.is_empty() || fit_every_branch(spec, &columns, &compile) || !has_earlier_pass(spec, limits) {
+    if columns.is_empty() || fit_every_branch(spec, &columns, as_typed, &compile) || !has_earlier_pass(spec, limits) {
         return;
     }
     // Retry with placeholders for the job's totals, because some jobs compile only after their totals are bound, such
     // as a job that also has a window function.
-    fit_every_branch(spec, &columns, &|spec: &JobSpec| compile(&with_placeholders(spec, limits)?.0));
+    fit_every_branch(spec, &columns, as_typed, &|spec: &JobSpec| compile(&with_placeholders(spec, limits)?.0));
 }
 
 /// Like [`fit`], but prefers types with which no branch has a type error.
 fn fit_every_branch(
     spec: &mut JobSpec,
     columns: &[EmptyColumn],
+    as_typed: bool,
     compile: &dyn Fn(&JobSpec) -> Result<JobProgram, CompileError>,
 ) -> bool {
     let without_warning = |spec: &JobSpec| {
@@ -67,7 +74,8 @@ fn fit_every_branch(
     let fits = fit(spec, columns, &|spec| compile(spec).map(drop));
     if fits {
         fit(spec, columns, &without_warning);
-        avoid_text_results(spec, columns, compile);
+        let typed = |spec: &JobSpec| compile(&JobSpec { format: RowFormat::Parquet, sink: None, ..spec.clone() });
+        avoid_text_results(spec, columns, if as_typed { &typed } else { compile });
     }
     fits
 }

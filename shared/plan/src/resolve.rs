@@ -88,7 +88,9 @@ impl TableOpener {
             (*schema, *input) = (table.schema.clone(), table.input());
         }
         let empty = table.as_ref().map_or(&[][..], |table| &table.empty);
-        fit_empty_columns(spec, empty, &lookups, &self.limits.formula);
+        // A manifest records the types of results. Later values could fail in a guessed type, which a string avoids.
+        let as_typed = partitions_of(spec, hints).is_some() && table.as_ref().is_some_and(|own| !own.has_unseen_rows);
+        fit_empty_columns(spec, empty, &lookups, as_typed, &self.limits.formula);
         if let (Some(table), Some(_)) = (&table, input) {
             let open = |path: &_| self.storage.folders.open(None, path).ok();
             spec.copy_chunks = may_copy_chunks(spec, table, &self.limits.formula, open);
@@ -111,7 +113,7 @@ impl TableOpener {
         {
             return false;
         }
-        fit_empty_columns(&mut spec, &table.empty, lookups, limits);
+        fit_empty_columns(&mut spec, &table.empty, lookups, false, limits);
         with_placeholders(&spec, limits)
             .is_ok_and(|(job, _)| JobProgram::compile(&job.shard_spec(), limits, TierChoice::Auto).is_ok())
     }

@@ -132,6 +132,8 @@ pub struct OpenDataset {
     /// The indexes of columns that are empty in the sample, may have values in later rows, and have a type that matters
     /// to the job.
     undecided: Vec<usize>,
+    /// Whether an empty column that the job needs may have values in later rows.
+    pub has_unseen_rows: bool,
     versions: Vec<DatasetVersion>,
     storage: SharedStorage,
     /// Keeps the temporary copies alive.
@@ -245,6 +247,7 @@ impl OpenDataset {
             types,
             options_fingerprint: options.fingerprint(),
             undecided,
+            has_unseen_rows,
             versions,
             storage,
             copies,

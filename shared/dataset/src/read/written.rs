@@ -55,10 +55,14 @@ pub(super) fn restore_types(parts: &mut [InferredPart], written: &WrittenTypes, 
     for (ready, part) in parts.iter_mut().filter(|(_, part)| !part.schema.format.is_columnar()) {
         for index in 0..part.schema.columns.len() {
             let name = &part.schema.columns[index].name;
-            if let Some(ty) = written.get(&ready.part.name, name)
-                && !part.empty.contains(&index)
-                && (ty != ColumnType::String || given_type(types, name).is_none_or(|given| given == ty))
-            {
+            let Some(ty) = written.get(&ready.part.name, name) else { continue };
+            if part.empty.contains(&index) {
+                if ready.may_have_later_values && ty != ColumnType::String && written.all_unite_with(name, ty) {
+                    let part = Arc::make_mut(part);
+                    part.empty.retain(|own| *own != index);
+                    declare_type(part, index, ty);
+                }
+            } else if ty != ColumnType::String || given_type(types, name).is_none_or(|given| given == ty) {
                 let has_dates = dates.contains(&name.trim().to_lowercase());
                 Arc::make_mut(part).restore_type(index, ty, has_dates);
             }

@@ -112,11 +112,12 @@ impl DatasetWriter {
             }
             // Readers get strings for timestamps with nanoseconds, and for the times of day that some releases record as ints.
             let differs = |&(run, old): &_| {
-                sampled(run).is_some_and(|(mut head, index)| {
-                    head.restore_type(index, ColumnType::Timestamp, false);
-                    let is_text = head.schema.columns[index].ty == ColumnType::String && !head.needs_date_order(index);
-                    !(is_text && matches!((old, new), ("int" | "timestamp", "string")))
-                })
+                let Some((mut head, index)) = sampled(run) else {
+                    return own.column(name).is_some_and(|new| self.changes_late_value(run, name, new, options));
+                };
+                head.restore_type(index, ColumnType::Timestamp, false);
+                let is_text = head.schema.columns[index].ty == ColumnType::String && !head.needs_date_order(index);
+                !(is_text && matches!((old, new), ("int" | "timestamp", "string")))
             };
             if let Some((_, old)) = conflicting.into_iter().find(differs) {
                 return Err(self.type_conflict(name, old, new));
@@ -135,6 +136,13 @@ impl DatasetWriter {
         })
     }
 
+    /// Returns whether `run` has a value beyond the samples of its files that would have another text as a value of `new`.
+    fn changes_late_value(&self, run: &DatasetRun, name: &str, new: WrittenColumn, options: InferOptions) -> bool {
+        let is_changed = |cell: &str, _| new.plain_text(cell).is_none_or(|text| text != cell);
+        run.files.iter().any(|file| file.bytes > SAMPLED_BYTES)
+            && self.find_value(run, name, options, &is_changed).is_some()
+    }
+
     /// Returns the first value of the column `name` in `run` that `is_wanted`.
     fn find_value(
         &self,
@@ -145,7 +153,8 @@ impl DatasetWriter {
     ) -> Option<String> {
         let mut found = None;
         let mut check = |cell: &str, is_text: bool| {
-            found = (!cell.is_empty() && is_wanted(cell, is_text)).then(|| cell.to_owned());
+            let is_null = cell.is_empty() && options.format == TableFormat::Csv;
+            found = (!is_null && is_wanted(cell, is_text)).then(|| cell.to_owned());
             found.as_ref().map(|_| true)
         };
         run.files.iter().any(|file| self.first_cell(file, name, options, &mut check) == Some(Some(true)));
