@@ -20,7 +20,7 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::job::ColumnType;
 
 /// Maximum length of a text that is parsed as a number. The exact decimal form of an f64 has fewer than 800 digits.
-const NUMBER_BYTES_MAX: usize = 1024;
+pub(crate) const NUMBER_BYTES_MAX: usize = 1024;
 /// Any integer with at most this many digits fits in an i64.
 const SAFE_DIGITS: usize = 18;
 

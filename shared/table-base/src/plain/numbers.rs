@@ -1,8 +1,9 @@
 //! Parses numbers eight bytes at a time in a u64, without branches, so that the compiler vectorises across cells.
 
-use crate::cell::{EXACT_INT_MAX, parse_float, parse_int};
+use crate::cell::{EXACT_INT_MAX, NUMBER_BYTES_MAX, parse_float, parse_int};
 use crate::csv_record::Field;
 use multiversion::multiversion;
+use std::num::NonZeroU64;
 
 /// A word with 1 in each byte.
 const ONES: u64 = u64::from_le_bytes([1; 8]);
@@ -105,6 +106,8 @@ impl CellWords {
 }
 
 trait Number: Copy + Default {
+    const UNPARSED: Self;
+
     /// Returns the value of a cell, or a value for which `is_unparsed` holds.
     fn from_words(words: &CellWords, lane: usize, is_short: bool) -> Self;
     fn is_unparsed(self) -> bool;
@@ -112,12 +115,14 @@ trait Number: Copy + Default {
 }
 
 impl Number for f64 {
+    const UNPARSED: Self = Self::NAN;
+
     #[inline(always)]
     fn from_words(words: &CellWords, lane: usize, is_short: bool) -> Self {
         let (digits, is_negative) = words.digits(lane, is_short, true);
         // The division rounds correctly if both operands are exact.
         let is_exact = digits.is_valid & (digits.float < EXACT_INT_MAX as f64);
-        let dividend = if is_exact { digits.float } else { Self::NAN };
+        let dividend = if is_exact { digits.float } else { Self::UNPARSED };
         dividend / if is_negative { -digits.divisor } else { digits.divisor }
     }
 
@@ -127,23 +132,65 @@ impl Number for f64 {
     }
 
     fn parse(cell: &[u8]) -> Option<Self> {
-        parse_float(cell)
+        long_float(cell).or_else(|| parse_float(cell))
     }
 }
 
+/// Parses a float with up to 19 digits, 8 or more of them after its point, as programs write them with full precision.
+/// Returns `None` for any other cell, and for zero.
+#[inline(always)]
+fn long_float(cell: &[u8]) -> Option<f64> {
+    const POWERS_OF_TEN: [u64; 20] = {
+        let (mut powers, mut exponent) = ([1; 20], 1);
+        while exponent < 20 {
+            powers[exponent] = powers[exponent - 1] * 10;
+            exponent += 1;
+        }
+        powers
+    };
+    if cell.len() > NUMBER_BYTES_MAX {
+        return None;
+    }
+    let is_negative = cell.first() == Some(&b'-');
+    let (mut rest, mut number) = (&cell[is_negative.into()..], 0_u64);
+    while let [digit @ b'0'..=b'9', after @ ..] = rest {
+        (rest, number) = (after, number.checked_mul(10)?.checked_add((digit - b'0').into())?);
+    }
+    let fraction = rest.strip_prefix(b".")?;
+    let (divisor, last) = (*POWERS_OF_TEN.get(fraction.len())?, fraction.last_chunk()?);
+    let mut append = |word: &[u8; 8], count: usize| {
+        // Only the last `count` bytes are new.
+        let mask = !(u64::MAX >> (4 * count) >> (4 * count));
+        let digits = Digits::from_word((u64::from_le_bytes(*word) ^ (ONES * 0x30)) & mask, false);
+        number = number.checked_mul(POWERS_OF_TEN[count])?.checked_add(digits.value)?;
+        digits.is_valid.then_some(())
+    };
+    let (words, tail) = fraction.as_chunks();
+    words.iter().try_for_each(|word| append(word, 8))?;
+    append(last, tail.len())?;
+    // The quotient has 63 or 64 bits. Its lowest bit records a remainder, so that it is rounded correctly to 53.
+    let shift = 63 + NonZeroU64::new(number)?.leading_zeros() - divisor.leading_zeros();
+    let dividend = u128::from(number) << shift;
+    let quotient = dividend / u128::from(divisor);
+    let rounded = (quotient as u64 | u64::from(quotient * u128::from(divisor) != dividend)) as f64;
+    Some(rounded * f64::from_bits(u64::from(is_negative) << 63 | u64::from(1023 - shift) << 52))
+}
+
 impl Number for i64 {
+    const UNPARSED: Self = Self::MIN;
+
     #[inline(always)]
     fn from_words(words: &CellWords, lane: usize, is_short: bool) -> Self {
         let (digits, is_negative) = words.digits(lane, is_short, false);
         let (first, value) = (words.first[lane], digits.value.cast_signed());
         let (first, value) = if is_negative { (first >> 8, value.wrapping_neg()) } else { (first, value) };
         let has_leading_zero = (first & 0xff == u64::from(b'0')) & (words.lens[lane] > 1);
-        if digits.is_valid & !has_leading_zero { value } else { Self::MIN }
+        if digits.is_valid & !has_leading_zero { value } else { Self::UNPARSED }
     }
 
     #[inline(always)]
     fn is_unparsed(self) -> bool {
-        self == Self::MIN
+        self == Self::UNPARSED
     }
 
     fn parse(cell: &[u8]) -> Option<Self> {
@@ -158,7 +205,10 @@ fn extend<T: Number>(values: &mut Vec<T>, bytes: &[u8], cells: &[Field]) {
     values.push(first);
     let (mut words, mut parsed) = (CellWords::default(), [T::default(); LANES]);
     for cells in cells[1..].chunks(LANES) {
-        if words.load(bytes, cells) {
+        // Floats with all their digits are too long for the lanes.
+        if cells.iter().filter(|cell| cell.end.wrapping_sub(cell.start) as u64 > BYTES_MAX).count() > LANES / 2 {
+            parsed.fill(T::UNPARSED);
+        } else if words.load(bytes, cells) {
             for (lane, value) in parsed.iter_mut().enumerate() {
                 *value = T::from_words(&words, lane, true);
             }
@@ -223,6 +273,41 @@ mod tests {
         assert_eq!(by_words(b""), (Some(0), Some(0)));
     }
 
+    fn assert_long_float(text: &str) {
+        assert_eq!(
+            long_float(text.as_bytes()).map(f64::to_bits),
+            Some(text.parse::<f64>().unwrap().to_bits()),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn long_floats_round_correctly_beside_ties() {
+        // Floats from 2^32 on are 2^-20 apart, so these are the closest decimals on both sides of the ties.
+        for step in 0..20_000_u64 {
+            let nanos = ((2 * step + 1) * 1_000_000_000) >> 21;
+            (nanos..nanos + 2).for_each(|nanos| assert_long_float(&format!("4294967296.{nanos:09}")));
+        }
+        for text in ["0.0000000000000000001", "-1.8446744073709551615", ".50000000", "184467440737.09551615"] {
+            assert_long_float(text);
+        }
+    }
+
+    #[test]
+    fn long_float_declines_other_cells() {
+        for text in
+            ["", "-", "-0.00000000", "1.8446744073709551616", "1.2345678", "0.00000000000000000001", "+1.23456789"]
+        {
+            assert_eq!(long_float(text.as_bytes()), None, "{text}");
+        }
+        assert_eq!(long_float(format!("{:0>NUMBER_BYTES_MAX$}.12345678", 1).as_bytes()), None);
+        for (at, byte) in (0..21).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut text = *b"-0.123456789012345678";
+            text[at] = byte;
+            assert_eq!(long_float(&text).or(parse_float(&text)), parse_float(&text), "{text:?}");
+        }
+    }
+
     #[test]
     fn no_byte_is_mistaken_for_a_digit() {
         for number in ["1", "-9", "9.9", "99999999", "1234.6789012", "9007199254740993", "12345678901234567"] {
@@ -235,7 +320,26 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn long_and_short_floats_agree_with_std(texts in proptest::collection::vec("-?[0-9]\\.[0-9]{11,20}", 0..80)) {
+            let (mut bytes, mut cells, mut values) = (Vec::new(), Vec::new(), Vec::new());
+            for text in &texts {
+                cells.push(Field::from(bytes.len()..bytes.len() + text.len()));
+                bytes.extend(text.bytes());
+            }
+            extend_floats(&mut values, &bytes, &cells);
+            assert_eq!(values, Vec::from_iter(texts.iter().map(|text| text.parse::<f64>().unwrap())));
+        }
+    }
+
+    proptest! {
         #![proptest_config(ProptestConfig::with_cases(4000))]
+
+        #[test]
+        fn long_floats_agree_with_std(number: u64, shift in 0..40_u32, places in 8..20_usize) {
+            let digits = format!("{:020}", (number >> shift).max(1));
+            assert_long_float(&format!("{}.{}", &digits[..20 - places], &digits[20 - places..]));
+        }
 
         #[test]
         fn short_numbers_agree_with_the_general_parsers(text in "-?[0-9.]{1,15}|[-.01]{1,4}") {
