@@ -11,7 +11,7 @@ use super::recent::{self, RecentTexts};
 use super::slots::HashSlots;
 use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
-use crate::prefetch::ROWS_AHEAD;
+use crate::prefetch::prefetch_ends;
 use foldhash::quality::RandomState;
 use quipu_spec::block::{Column, RowState, Texts, spread_rows};
 use std::hash::BuildHasher;
@@ -19,6 +19,10 @@ use std::hint::select_unpredictable;
 
 /// Short keys are looked up in batches of this many rows, whose keys and slots stay in the L1 cache.
 const BATCH_ROWS: usize = 256;
+/// The same for long keys, each of which takes up to five cache lines.
+const LONG_BATCH_ROWS: usize = 64;
+/// Up to this many long keys stay in the CPU cache without prefetching.
+const CACHED_LONG_KEYS_MAX: usize = 2048;
 
 /// Keys stored contiguously.
 #[derive(Clone, Debug, Default)]
@@ -182,16 +186,35 @@ impl KeyTable {
         // bytes were stored one by one is slow.
         let hashes = Vec::from_iter((0..long.len()).map(|index| self.hash(scratch.get(index))));
         for (index, row) in long.into_iter().enumerate() {
-            // A key that was treated as long may turn out to be short.
-            if let Some(hash) = hashes.get(index + ROWS_AHEAD) {
-                self.short.prefetch(*hash);
-                self.long.prefetch(*hash);
+            if index.is_multiple_of(LONG_BATCH_ROWS) {
+                self.prefetch_long(&hashes[index..hashes.len().min(index + LONG_BATCH_ROWS)]);
             }
             groups[row] = self.find_or_insert(hashes[index], scratch.get(index));
         }
         self.are_long = 2 * scratch.ends.len() > open.len() && scratch.bytes.len() > PREFIX_BYTES * scratch.ends.len();
         self.scratch = scratch;
         groups
+    }
+
+    /// Prefetches the slots, spans and bytes of the keys with these hashes. Each loop reads what the one before it fetched.
+    #[inline(never)]
+    fn prefetch_long(&self, hashes: &[u32]) {
+        for hash in hashes {
+            // A key that was treated as long may turn out to be short.
+            self.short.prefetch(*hash);
+            self.long.prefetch(*hash);
+        }
+        if self.long.len() <= CACHED_LONG_KEYS_MAX {
+            return;
+        }
+        let (mut groups, mut count) = ([0; LONG_BATCH_ROWS], 0);
+        for hash in hashes {
+            let group = self.long.candidate(*hash);
+            groups[count] = group as usize;
+            count += usize::from(group != NO_GROUP);
+        }
+        groups[..count].iter().for_each(|group| self.keys.prefetch(*group));
+        groups[..count].iter().for_each(|group| prefetch_ends(self.keys.long(*group)));
     }
 
     /// Sets the `groups` of a batch of keys, and calls `on_long` with the index of each key that does not fit.
