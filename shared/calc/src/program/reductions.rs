@@ -56,8 +56,9 @@ impl JobProgram {
                 (None, [only]) => Some(*only),
                 (None, _) if aggregate.reduction == Reduction::Count => sheet.index_of(WITNESS.0),
                 (None, _) => {
-                    let message =
-                        format!("{name} of what? There are {} computed columns; write {name}(..)", computed.len());
+                    let example = aggregate_name(&Aggregate { of: Some("..".into()), name: None, ..aggregate.clone() });
+                    let count = computed.len();
+                    let message = format!("{name} of what? The output has {count} computed columns; write {example}");
                     return Err(refuse(Code::BadReduction)(&message));
                 }
             };
