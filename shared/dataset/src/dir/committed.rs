@@ -5,7 +5,7 @@ use super::manifest::OTHER_TYPE;
 use super::{DatasetDir, DatasetRun, Manifest, StrayFiles};
 use crate::error::DatasetError;
 use crate::storage::SharedStorage;
-use quipu_calc::table::dataset::{WrittenColumn, common_text_type, written_delimiter};
+use quipu_calc::table::dataset::{WrittenColumn, written_delimiter};
 use quipu_node::files::SharedDirs;
 use quipu_node::objects::ObjectStores;
 use quipu_spec::dataset::run_of;
@@ -47,10 +47,10 @@ impl WrittenTypes {
         !self.is_empty() && (types.len() < 2 || types.iter().any(|ty| *ty == ColumnType::String.name()))
     }
 
-    /// Returns whether every type that a run recorded for `column`, other than string, has a common type with `ty`.
-    pub(crate) fn all_unite_with(&self, column: &str, ty: ColumnType) -> bool {
+    /// Returns whether `ty` is the only type other than string that runs recorded for `column`.
+    pub(crate) fn is_only_type(&self, column: &str, ty: ColumnType) -> bool {
         let mut recorded = self.by_run.values().filter_map(|(run, _)| ColumnType::named(run.columns.get(column)?));
-        recorded.all(|own| own == ColumnType::String || common_text_type(own, ty).is_some())
+        ty != ColumnType::String && recorded.all(|own| own == ColumnType::String || own == ty)
     }
 
     /// Returns the names that differ from another column of their run only in letter case or blanks. A file of JSON lines

@@ -155,11 +155,19 @@ impl Manifest {
         self.replaced.extend(self.runs.extract_if(.., loses_all).map(|run| run.id));
     }
 
-    /// Returns the spellings of the columns in the files, by trimmed lowercase name. Commits keep them equal in all runs.
+    /// Returns the spellings of the columns in the files, by trimmed lowercase name. Commits keep them equal in all runs
+    /// with numbers, and in all runs with dates. A column has both if it has no values in one of the two kinds.
     pub(crate) fn spellings(&self) -> BTreeMap<String, Spelling> {
         let all = self.runs.iter().filter(|run| run.has_rows()).flat_map(|run| &run.spellings);
         let in_files = all.filter(|(name, _)| !self.partition_by.iter().any(|key| key.trim() == name.trim()));
-        in_files.map(|(name, spelling)| (name.trim().to_lowercase(), *spelling)).collect()
+        let mut merged = BTreeMap::<_, Spelling>::new();
+        for (name, own) in in_files {
+            let known = merged.entry(name.trim().to_lowercase()).or_default();
+            let dated = if own.dates.is_some() { *own } else { *known };
+            let numbers = if own.dates.is_some() { known.numbers } else { own.numbers };
+            *known = Spelling { numbers, trim: own.trim, ..dated };
+        }
+        merged
     }
 
     /// Records each of `runs` as aborted, unless it has already ended.

@@ -52,12 +52,14 @@ pub(super) fn respell_partition(
 /// detected spelling if the user's `types` converts them.
 pub(super) fn restore_types(parts: &mut [InferredPart], written: &WrittenTypes, types: &str) {
     let dates = written.date_columns();
+    let (_, is_alone) = written.spellings(parts.iter().map(|(ready, _)| ready.part.name.as_str()));
     for (ready, part) in parts.iter_mut().filter(|(_, part)| !part.schema.format.is_columnar()) {
         for index in 0..part.schema.columns.len() {
             let name = &part.schema.columns[index].name;
             let Some(ty) = written.get(&ready.part.name, name) else { continue };
             if part.empty.contains(&index) {
-                if ready.may_have_later_values && ty != ColumnType::String && written.all_unite_with(name, ty) {
+                // The file may have no value at all, so its type must not widen that of others.
+                if ready.may_have_later_values && is_alone && written.is_only_type(name, ty) {
                     let part = Arc::make_mut(part);
                     part.empty.retain(|own| *own != index);
                     declare_type(part, index, ty);
@@ -86,8 +88,7 @@ fn unite_moments(parts: &mut [InferredPart], written: &WrittenTypes, name: &str)
     // Times beyond an empty sample may lack an offset.
     let has_unseen_times = parts.iter().any(|(ready, part)| {
         let mut empty = part.empty.iter().map(|index| &part.schema.columns[*index].name);
-        let is_timestamp = |own: &String| written.get(&ready.part.name, own) == Some(ColumnType::Timestamp);
-        !part.is_whole && empty.any(|own| same_name(own, name) && is_timestamp(own))
+        !part.is_whole && empty.any(|own| same_name(own, name) && written.get(&ready.part.name, own).is_some())
     });
     let mut kinds = found.iter().flatten().map(|(_, kind)| *kind);
     let hides_mixture = has_unseen_times && kinds.clone().any(|kind| kind == MomentKind::Absolute);
