@@ -164,8 +164,7 @@ impl Manifest {
         for (name, own) in in_files {
             let known = merged.entry(name.trim().to_lowercase()).or_default();
             let dated = if own.dates.is_some() { *own } else { *known };
-            let numbers = if own.dates.is_some() { known.numbers } else { own.numbers };
-            *known = Spelling { numbers, trim: own.trim, ..dated };
+            *known = Spelling { numbers: own.numbers.or(known.numbers), trim: own.trim, ..dated };
         }
         merged
     }
