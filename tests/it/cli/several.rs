@@ -58,6 +58,7 @@ fn invalid_formula_sets_are_refused() {
         (&["--set", "a"], 2, "NAME=FORMULA"),
         (&["--set", "a=prize * 2"], 65, "did you mean price?"),
         (&["--set", "a=1", "--set", "b=2", "--reduce", "sum"], 2, "sum of what?"),
+        (&["--set", "a=1", "--set", "b=2", "--reduce", "top(3)"], 2, "write top(3,..)"),
         (&["price * qty", "--set", "a=1"], 2, "cannot be used with"),
     ] {
         let error = map(options).fails(code);
