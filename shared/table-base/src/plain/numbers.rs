@@ -12,6 +12,17 @@ const LANES: usize = 32;
 /// The maximum length of a cell that this parser handles: two 64-bit words.
 const BYTES_MAX: u64 = 16;
 
+/// Each power of ten, and `2^127` divided by it after it is shifted to 64 bits. Some CPUs divide slowly.
+const POWERS_OF_TEN: [(u64, u64); 20] = {
+    let (mut powers, mut exponent) = ([(1, u64::MAX); 20], 1);
+    while exponent < powers.len() {
+        let power: u64 = powers[exponent - 1].0 * 10;
+        powers[exponent] = (power, ((1 << 127) / (power << power.leading_zeros()) as u128) as u64);
+        exponent += 1;
+    }
+    powers
+};
+
 /// Digits with at most one point.
 #[derive(Clone, Copy)]
 struct Digits {
@@ -140,14 +151,6 @@ impl Number for f64 {
 /// Returns `None` for any other cell, and for zero.
 #[inline(always)]
 fn long_float(cell: &[u8]) -> Option<f64> {
-    const POWERS_OF_TEN: [u64; 20] = {
-        let (mut powers, mut exponent) = ([1; 20], 1);
-        while exponent < 20 {
-            powers[exponent] = powers[exponent - 1] * 10;
-            exponent += 1;
-        }
-        powers
-    };
     if cell.len() > NUMBER_BYTES_MAX {
         return None;
     }
@@ -157,23 +160,27 @@ fn long_float(cell: &[u8]) -> Option<f64> {
         (rest, number) = (after, number.checked_mul(10)?.checked_add((digit - b'0').into())?);
     }
     let fraction = rest.strip_prefix(b".")?;
-    let (divisor, last) = (*POWERS_OF_TEN.get(fraction.len())?, fraction.last_chunk()?);
+    let ((divisor, reciprocal), last) = (*POWERS_OF_TEN.get(fraction.len())?, fraction.last_chunk()?);
     let mut append = |word: &[u8; 8], count: usize| {
         // Only the last `count` bytes are new.
         let mask = !(u64::MAX >> (4 * count) >> (4 * count));
         let digits = Digits::from_word((u64::from_le_bytes(*word) ^ (ONES * 0x30)) & mask, false);
-        number = number.checked_mul(POWERS_OF_TEN[count])?.checked_add(digits.value)?;
+        number = number.checked_mul(POWERS_OF_TEN[count].0)?.checked_add(digits.value)?;
         digits.is_valid.then_some(())
     };
     let (words, tail) = fraction.as_chunks();
     words.iter().try_for_each(|word| append(word, 8))?;
     append(last, tail.len())?;
-    // The quotient has 63 or 64 bits. Its lowest bit records a remainder, so that it is rounded correctly to 53.
-    let shift = 63 + NonZeroU64::new(number)?.leading_zeros() - divisor.leading_zeros();
-    let dividend = u128::from(number) << shift;
-    let quotient = dividend / u128::from(divisor);
-    let rounded = (quotient as u64 | u64::from(quotient * u128::from(divisor) != dividend)) as f64;
-    Some(rounded * f64::from_bits(u64::from(is_negative) << 63 | u64::from(1023 - shift) << 52))
+    let (number_shift, divisor_shift) = (NonZeroU64::new(number)?.leading_zeros(), divisor.leading_zeros());
+    let (number, divisor) = (u128::from(number << number_shift), u128::from(divisor << divisor_shift));
+    // The quotient of `number << 62` has 62 or 63 bits, and the estimate is at most 1 too low.
+    let estimate = (number * u128::from(reciprocal)) >> 65;
+    let remainder = (number << 62).wrapping_sub(estimate * divisor);
+    // Its lowest bit records a remainder, so that it is rounded correctly to 53 bits.
+    let quotient =
+        (estimate as i64 + i64::from(remainder >= divisor)) | i64::from(remainder != 0 && remainder != divisor);
+    let exponent = 1023 - 62 + divisor_shift - number_shift;
+    Some(quotient as f64 * f64::from_bits(u64::from(is_negative) << 63 | u64::from(exponent) << 52))
 }
 
 impl Number for i64 {
@@ -204,9 +211,9 @@ fn extend<T: Number>(values: &mut Vec<T>, bytes: &[u8], cells: &[Field]) {
     let Some(first) = cells.first().and_then(|cell| super::parse(bytes, *cell, T::parse)) else { return };
     values.push(first);
     let (mut words, mut parsed) = (CellWords::default(), [T::default(); LANES]);
+    let mut were_long = false;
     for cells in cells[1..].chunks(LANES) {
-        // Floats with all their digits are too long for the lanes.
-        if cells.iter().filter(|cell| cell.end.wrapping_sub(cell.start) as u64 > BYTES_MAX).count() > LANES / 2 {
+        if were_long {
             parsed.fill(T::UNPARSED);
         } else if words.load(bytes, cells) {
             for (lane, value) in parsed.iter_mut().enumerate() {
@@ -224,6 +231,8 @@ fn extend<T: Number>(values: &mut Vec<T>, bytes: &[u8], cells: &[Field]) {
                 let Some(value) = value else { return };
                 values.push(value);
             }
+            // Floats with all their digits are too long for the lanes.
+            were_long = cells.iter().filter(|cell| cell.range().len() as u64 > BYTES_MAX).count() > LANES / 2;
         } else {
             values.extend_from_slice(lanes);
         }
