@@ -20,7 +20,7 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::job::ColumnType;
 
 /// Maximum length of a text that is parsed as a number. The exact decimal form of an f64 has fewer than 800 digits.
-pub(crate) const NUMBER_BYTES_MAX: usize = 1024;
+const NUMBER_BYTES_MAX: usize = 1024;
 /// Any integer with at most this many digits fits in an i64.
 const SAFE_DIGITS: usize = 18;
 
@@ -122,7 +122,9 @@ pub fn is_long_int(cell: &[u8]) -> bool {
 /// Parses the cell as a float.
 #[cfg_attr(not(debug_assertions), inline)]
 pub fn parse_float(cell: &[u8]) -> Option<f64> {
-    plain_float(cell).or_else(|| any_float(cell))
+    // A longer cell rarely has digits that a float holds exactly.
+    const PLAIN_BYTES_MAX: usize = 16;
+    if cell.len() <= PLAIN_BYTES_MAX { plain_float(cell).or_else(|| any_float(cell)) } else { any_float(cell) }
 }
 
 /// Parses the common case of a float: an optional `-`, and digits with an optional point. The digits as an integer and
@@ -169,12 +171,12 @@ pub fn plain_float(cell: &[u8]) -> Option<f64> {
 
 fn any_float(cell: &[u8]) -> Option<f64> {
     let cell = trim(cell);
-    // Inference tries every cell, so words and dates are rejected before their encoding is checked.
+    // Inference tries every cell, so words and dates are rejected early.
     let may_be_number = matches!(cell, [b'0'..=b'9' | b'-' | b'+' | b'.' | b'i' | b'I' | b'n' | b'N', ..]);
     if !may_be_number || matches!(cell, [_, _, _, b'0'..=b'9', b'-', ..]) || cell.len() > NUMBER_BYTES_MAX {
         return None;
     }
-    let value: f64 = std::str::from_utf8(cell).ok()?.parse().ok()?;
+    let value: f64 = fast_float2::parse(cell).ok()?;
     if value.is_infinite() && cell.iter().any(u8::is_ascii_digit) {
         return None;
     }
@@ -455,6 +457,15 @@ mod tests {
             prop_assert_eq!(parse_int(int.to_string().as_bytes()), Some(int));
             let back = parse_float(format!("{float:?}").as_bytes());
             prop_assert!(back.is_some_and(|back| back == float || (back.is_nan() && float.is_nan())));
+        }
+
+        #[test]
+        fn long_and_special_floats_agree_with_std(
+            text in "[-+]?([0-9]{0,25}[.]?[0-9]{0,40}([eE][-+]?[0-9]{0,4})?|(?i-u:inf|infinity|nan))[.e(x]?",
+        ) {
+            let is_overflow = |value: &f64| value.is_infinite() && text.contains(|c: char| c.is_ascii_digit());
+            let expected = text.parse::<f64>().ok().filter(|value| !is_overflow(value)).map(super::canonical);
+            prop_assert_eq!(parse_float(text.as_bytes()).map(f64::to_bits), expected.map(f64::to_bits));
         }
 
         #[test]

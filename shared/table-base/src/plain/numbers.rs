@@ -1,9 +1,8 @@
 //! Parses numbers eight bytes at a time in a u64, without branches, so that the compiler vectorises across cells.
 
-use crate::cell::{EXACT_INT_MAX, NUMBER_BYTES_MAX, parse_float, parse_int};
+use crate::cell::{EXACT_INT_MAX, parse_float, parse_int};
 use crate::csv_record::Field;
 use multiversion::multiversion;
-use std::num::NonZeroU64;
 
 /// A word with 1 in each byte.
 const ONES: u64 = u64::from_le_bytes([1; 8]);
@@ -11,17 +10,6 @@ const ONES: u64 = u64::from_le_bytes([1; 8]);
 const LANES: usize = 32;
 /// The maximum length of a cell that this parser handles: two 64-bit words.
 const BYTES_MAX: u64 = 16;
-
-/// Each power of ten, and `2^127` divided by it after it is shifted to 64 bits. Some CPUs divide slowly.
-const POWERS_OF_TEN: [(u64, u64); 20] = {
-    let (mut powers, mut exponent) = ([(1, u64::MAX); 20], 1);
-    while exponent < powers.len() {
-        let power: u64 = powers[exponent - 1].0 * 10;
-        powers[exponent] = (power, ((1 << 127) / (power << power.leading_zeros()) as u128) as u64);
-        exponent += 1;
-    }
-    powers
-};
 
 /// Digits with at most one point.
 #[derive(Clone, Copy)]
@@ -143,44 +131,8 @@ impl Number for f64 {
     }
 
     fn parse(cell: &[u8]) -> Option<Self> {
-        long_float(cell).or_else(|| parse_float(cell))
+        parse_float(cell)
     }
-}
-
-/// Parses a float with up to 19 digits, 8 or more of them after its point, as programs write them with full precision.
-/// Returns `None` for any other cell, and for zero.
-#[inline(always)]
-fn long_float(cell: &[u8]) -> Option<f64> {
-    if cell.len() > NUMBER_BYTES_MAX {
-        return None;
-    }
-    let is_negative = cell.first() == Some(&b'-');
-    let (mut rest, mut number) = (&cell[is_negative.into()..], 0_u64);
-    while let [digit @ b'0'..=b'9', after @ ..] = rest {
-        (rest, number) = (after, number.checked_mul(10)?.checked_add((digit - b'0').into())?);
-    }
-    let fraction = rest.strip_prefix(b".")?;
-    let ((divisor, reciprocal), last) = (*POWERS_OF_TEN.get(fraction.len())?, fraction.last_chunk()?);
-    let mut append = |word: &[u8; 8], count: usize| {
-        // Only the last `count` bytes are new.
-        let mask = !(u64::MAX >> (4 * count) >> (4 * count));
-        let digits = Digits::from_word((u64::from_le_bytes(*word) ^ (ONES * 0x30)) & mask, false);
-        number = number.checked_mul(POWERS_OF_TEN[count].0)?.checked_add(digits.value)?;
-        digits.is_valid.then_some(())
-    };
-    let (words, tail) = fraction.as_chunks();
-    words.iter().try_for_each(|word| append(word, 8))?;
-    append(last, tail.len())?;
-    let (number_shift, divisor_shift) = (NonZeroU64::new(number)?.leading_zeros(), divisor.leading_zeros());
-    let (number, divisor) = (u128::from(number << number_shift), u128::from(divisor << divisor_shift));
-    // The quotient of `number << 62` has 62 or 63 bits, and the estimate is at most 1 too low.
-    let estimate = (number * u128::from(reciprocal)) >> 65;
-    let remainder = (number << 62).wrapping_sub(estimate * divisor);
-    // Its lowest bit records a remainder, so that it is rounded correctly to 53 bits.
-    let quotient =
-        (estimate as i64 + i64::from(remainder >= divisor)) | i64::from(remainder != 0 && remainder != divisor);
-    let exponent = 1023 - 62 + divisor_shift - number_shift;
-    Some(quotient as f64 * f64::from_bits(u64::from(is_negative) << 63 | u64::from(exponent) << 52))
 }
 
 impl Number for i64 {
@@ -282,41 +234,6 @@ mod tests {
         assert_eq!(by_words(b""), (Some(0), Some(0)));
     }
 
-    fn assert_long_float(text: &str) {
-        assert_eq!(
-            long_float(text.as_bytes()).map(f64::to_bits),
-            Some(text.parse::<f64>().unwrap().to_bits()),
-            "{text}"
-        );
-    }
-
-    #[test]
-    fn long_floats_round_correctly_beside_ties() {
-        // Floats from 2^32 on are 2^-20 apart, so these are the closest decimals on both sides of the ties.
-        for step in 0..20_000_u64 {
-            let nanos = ((2 * step + 1) * 1_000_000_000) >> 21;
-            (nanos..nanos + 2).for_each(|nanos| assert_long_float(&format!("4294967296.{nanos:09}")));
-        }
-        for text in ["0.0000000000000000001", "-1.8446744073709551615", ".50000000", "184467440737.09551615"] {
-            assert_long_float(text);
-        }
-    }
-
-    #[test]
-    fn long_float_declines_other_cells() {
-        for text in
-            ["", "-", "-0.00000000", "1.8446744073709551616", "1.2345678", "0.00000000000000000001", "+1.23456789"]
-        {
-            assert_eq!(long_float(text.as_bytes()), None, "{text}");
-        }
-        assert_eq!(long_float(format!("{:0>NUMBER_BYTES_MAX$}.12345678", 1).as_bytes()), None);
-        for (at, byte) in (0..21).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
-            let mut text = *b"-0.123456789012345678";
-            text[at] = byte;
-            assert_eq!(long_float(&text).or(parse_float(&text)), parse_float(&text), "{text:?}");
-        }
-    }
-
     #[test]
     fn no_byte_is_mistaken_for_a_digit() {
         for number in ["1", "-9", "9.9", "99999999", "1234.6789012", "9007199254740993", "12345678901234567"] {
@@ -343,12 +260,6 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(4000))]
-
-        #[test]
-        fn long_floats_agree_with_std(number: u64, shift in 0..40_u32, places in 8..20_usize) {
-            let digits = format!("{:020}", (number >> shift).max(1));
-            assert_long_float(&format!("{}.{}", &digits[..20 - places], &digits[20 - places..]));
-        }
 
         #[test]
         fn short_numbers_agree_with_the_general_parsers(text in "-?[0-9.]{1,15}|[-.01]{1,4}") {
