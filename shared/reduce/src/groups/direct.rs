@@ -1,6 +1,7 @@
 //! Finds groups without hashing. Keys that are dictionary codes, booleans, or ints in a small range or in long runs
 //! are used as indexes into an array of group numbers. So are floats and other ints with few distinct values, after a
-//! lookup of their codes, which is cheaper than one of whole keys.
+//! lookup of their codes, which is cheaper than one of whole keys. Several keys also get such codes if their dictionaries
+//! change, or if their ranges are too large together.
 //!
 //! The array is only a cache of the hash table. It is reused as long as new blocks have the same dictionaries, and
 //! their int keys stay within the ranges that it covers.
@@ -24,6 +25,8 @@ const STABLE_CELLS_MAX: usize = 1 << 21;
 const CELLS_PER_ROW: usize = 1024;
 /// Dictionaries of at most this size are compared by their strings. A partition column has a new one in every block.
 const COMPARED_BYTES_MAX: usize = 4096;
+/// A range of at most this many ints is assumed to have no large gaps.
+const DENSE_RANGE_MAX: usize = 32;
 /// Work for each cell or run is negligible if a block has this many times as many rows.
 const AMORTISING_ROWS: usize = 32;
 /// Marks a cell of the lookup array whose group is being looked up in the hash table.
@@ -38,7 +41,7 @@ pub(super) struct DirectIndex {
     filled: usize,
     /// The axes of the last block that needed too many cells.
     refused: Vec<Axis>,
-    /// A dictionary for each key, which is used for the blocks in which the key has no other axis.
+    /// A dictionary for each key, which is used if it is preferred, or if the key has no other axis.
     words: Vec<WordCodes>,
 }
 
@@ -148,12 +151,12 @@ impl Axis {
         }
         let size = self.cells() as u32;
         match (self, key.column, ints_of(key.column)) {
+            (Self::Words(_), ..) => each(cells, size, word_codes, key.nulls, |code| *code),
             (_, Column::String(Texts::Coded { codes, .. }), _) => each(cells, size, codes, key.nulls, |code| *code),
             (_, Column::Boolean(all), _) => each(cells, size, all, key.nulls, |value| (*value).into()),
             (Self::Range { low, .. }, _, Some((ints, _))) => {
                 each(cells, size, ints, key.nulls, |int| int.wrapping_sub(*low) as u32);
             }
-            (Self::Words(_), ..) => each(cells, size, word_codes, key.nulls, |code| *code),
             (Self::Runs(runs), ..) => {
                 let mut codes = Vec::with_capacity(cells.len());
                 runs.iter().zip(0..).for_each(|(len, code)| codes.resize(codes.len() + len, code));
@@ -198,7 +201,7 @@ impl DirectIndex {
         self.words.resize_with(keys.len(), WordCodes::default);
         // Encode no key unless all may get an axis.
         let plain = keys.iter().zip(&self.words).map(|(key, words)| {
-            let axis = Axis::for_key(key);
+            let axis = if words.is_preferred && words.accepts(key.column) { None } else { Axis::for_key(key) };
             (axis.is_some() || words.accepts(key.column)).then_some(axis)
         });
         let plain: Vec<Option<Axis>> = plain.collect::<Option<_>>()?;
@@ -207,6 +210,26 @@ impl DirectIndex {
             None => words.encode(key).map(|codes| (Axis::Words(words.len()), codes)),
         };
         plain.into_iter().zip(keys).zip(&mut self.words).map(complete).collect()
+    }
+
+    /// Chooses the keys that get an axis of words, if an array of `cells` over `axes` would be refused or would have to be
+    /// filled again. Returns whether it has chosen another key.
+    fn prefer_words(&mut self, keys: &[KeyColumn<'_>], axes: &[Axis], cells: usize, rows: usize) -> bool {
+        let is_refused = cells > if has_dictionary(axes) { CELLS_MAX } else { STABLE_CELLS_MAX };
+        let is_refilled = self.filled > 0 && AMORTISING_ROWS * cells >= rows;
+        let mut has_changed = false;
+        for ((key, axis), words) in keys.iter().zip(axes).zip(&mut self.words) {
+            let gains = match axis {
+                Axis::Dictionary(_) => is_refused || is_refilled,
+                Axis::Range { len, .. } => is_refused && *len > DENSE_RANGE_MAX,
+                _ => false,
+            };
+            // Translating the dictionary of a single key costs as much as filling the array.
+            if gains && keys.len() > 1 && words.accepts(key.column) {
+                has_changed |= !std::mem::replace(&mut words.is_preferred, true);
+            }
+        }
+        has_changed
     }
 
     /// Returns each row's index in the lookup array, or `None` if the keys have an unsupported type or too many
@@ -218,6 +241,9 @@ impl DirectIndex {
             let is_stable = cover(&self.refused) && !has_dictionary(&axes);
             let axes: Vec<Axis> = axes.into_iter().map(Axis::widened).collect();
             let cells = axes.iter().fold(1_usize, |cells, axis| cells.saturating_mul(axis.cells()));
+            if self.prefer_words(keys, &axes, cells, states.len()) {
+                return self.cells_of(keys, states);
+            }
             // An axis of words keeps growing, and a large array is too expensive to fill again each time.
             if cells > CELLS_MAX {
                 self.words.iter_mut().for_each(WordCodes::abandon);

@@ -656,6 +656,38 @@ fn runs_and_changing_dictionaries_match_a_sorted_map() {
 }
 
 #[test]
+fn keys_with_large_changing_dictionaries_match_a_map() {
+    const ROWS: usize = 2_000;
+    // With `shift`, each dictionary has new strings, until they exceed the limit on their number or on their size.
+    for (len, shift, width, gap) in [(300, 0, 1, 1), (300, 0, 1, 5_000), (3_000, 1_500, 1, 1), (300, 100, 2_000, 7)] {
+        let (mut table, mut model) = (super::KeyTable::default(), std::collections::HashMap::new());
+        for file in 0..16 {
+            // The last entry repeats the first.
+            let word = |entry: usize| format!("{:width$}", (entry * 7 + file) % (len - 1) + file * shift);
+            let dictionary = std::sync::Arc::new((0..len).map(word).collect());
+            for block in 0..2 {
+                let codes = (0..ROWS).map(|row| ((row * 31 + block) % len) as u32).collect();
+                let mut texts = Texts::Coded { dictionary: std::sync::Arc::clone(&dictionary), codes };
+                if file == 5 {
+                    texts.plain();
+                }
+                let ints = Column::Int((0..ROWS as i64).map(|row| row % 3 * gap).collect());
+                let nulls = Vec::from_iter((0..ROWS).map(|row| row % 11 == file));
+                let columns = [Column::String(texts), ints];
+                let keys = columns.each_ref().map(|column| KeyColumn { column, nulls: Some(&nulls) });
+                for (row, group) in table.groups_of(&keys, &[RowState::Valid; ROWS]).into_iter().enumerate() {
+                    let mut key = Vec::new();
+                    keys.iter().for_each(|column| write_key(&mut key, column, row));
+                    assert_eq!(table.key(group as usize), key);
+                    assert_eq!(*model.entry(key).or_insert(group), group);
+                }
+            }
+        }
+        assert_eq!(table.len(), model.len());
+    }
+}
+
+#[test]
 fn merged_long_keys_match_a_sorted_map() {
     let mut plan = GroupPlan { groups_max: u64::MAX, ..plan(ColumnType::Int, &[Reduction::Count]) };
     plan.keys[0].1 = ColumnType::String;
