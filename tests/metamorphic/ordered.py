@@ -55,6 +55,12 @@ COMPUTED_CONDITIONS = [
     "--set=before=lag(id) --where=id>HIGH&&before%2==0",
     "--set=number=row_number() --where=id>HIGH&&number%2==0",
 ]
+FIELD_QUERIES = [
+    "--let=k=a.b.k --by=k --reduce=x=sum(a.b.x),n=count(a.n)",
+    "--where=a.n<30 --set=k=a.b.k --set=x=a.b.x --select=id,k,x",
+    "--set=x=a.b.x --set=n=a.n --select=id,x,n --sort=x:desc --limit=20",
+    "--where=id>9000&&id<9500 --set=s=cumsum(a.n,a.b.k) --select=id,s",
+]
 NESTED_TYPES = {
     "geo": pa.struct([("lat", pa.int64()), ("tags", pa.list_(pa.string()))]),
     "items": pa.list_(pa.struct([("n", pa.int64())])),
@@ -179,10 +185,31 @@ def computed_pruning(trial: Trial, seed: str) -> None:
     require(outputs[0] == outputs[1], "statistics change the result")
 
 
+def struct_fields(trial: Trial, seed: str) -> None:
+    """The fields of Parquet structs give the result that they give as flat columns."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+
+    def sometimes(value: object) -> object:
+        return value if rng.random() < 0.9 else None
+
+    def struct_of(n: int) -> object:
+        inner = {"k": sometimes(f"key {n % 40}"), "x": sometimes(rng.random())}
+        return sometimes({"tags": [n] * (n % 3), "n": sometimes(n % 1000), "b": sometimes(inner)})
+
+    nested = pa.table({"id": range(ROWS), "a": list(map(struct_of, range(ROWS)))})
+    flat = nested.flatten().flatten()
+    flat = flat.rename_columns([name.replace(".", "_") for name in flat.column_names])
+    query, (count, on_cluster) = FIELD_QUERIES[number % len(FIELD_QUERIES)], LAYOUTS[number % len(LAYOUTS)]
+    found = rows_of(trial, files_of(rng, nested, count, "parquet"), query, on_cluster)
+    expected = rows_of(trial, files_of(rng, flat, 1, "parquet"), query.replace(".", "_"))
+    require(found == expected, f"the fields give other rows than flat columns for {query}")
+
+
 CHECKS = {
     latest_rows: len(SELECTIONS) * len(LAYOUTS),
     tied_rows: len(TIED_KEYS),
     large_limit: 2,
     nested_pruning: 4,
+    struct_fields: len(FIELD_QUERIES) * len(LAYOUTS),
     computed_pruning: len(COMPUTED_CONDITIONS),
 }

@@ -32,6 +32,12 @@ TYPES = {
     "note": pa.string(),
     "weight": pa.float64(),
 }
+INT_ENCODINGS = ["PLAIN", "DELTA_BINARY_PACKED", "BYTE_STREAM_SPLIT"]
+ENCODINGS = {
+    **dict.fromkeys([TYPES[name] for name in ("id", "qty", "day", "at")], INT_ENCODINGS),
+    pa.float64(): ["PLAIN", "BYTE_STREAM_SPLIT"],
+    pa.string(): ["PLAIN", "DELTA_LENGTH_BYTE_ARRAY", "DELTA_BYTE_ARRAY"],
+}
 ODD_HEADERS = {"price": "Unit Price", "qty": "qty (pcs)", "note": 'the "note"', "weight": "größe", "code": "2024"}
 KEYS = ["a", "b", "A", "c d", "x,y", 'q"r', "é", "=1+1", "a key of more than 16 bytes"]
 # The first is no number, so that the column is text in every format.
@@ -154,10 +160,12 @@ def parquet_parts(job: Job) -> list[bytes]:
     """Returns the rows of a Parquet table as three files, each with its own codec, encodings and page layout."""
     rng, table, parts = job.random("parts"), pq.read_table(io.BytesIO(file_bytes(job))), []
     for start, end in pairwise([0, *sorted(rng.choices(range(len(table) + 1), k=2)), len(table)]):
-        out = io.BytesIO()
+        out, has_dictionary = io.BytesIO(), rng.random() < 0.5
+        encodings = {field.name: rng.choice(ENCODINGS.get(field.type, ["PLAIN"])) for field in table.schema}
         pq.write_table(
             table[start:end], out, row_group_size=rng.choice([5, 300]) * (1 + len(table) // 100),
-            use_dictionary=rng.random() < 0.5, compression=rng.choice(["snappy", "zstd"]),
+            use_dictionary=has_dictionary, column_encoding=None if has_dictionary else encodings,
+            compression=rng.choice(["snappy", "zstd"]),
             data_page_version=rng.choice(["1.0", "2.0"]), write_page_index=True, data_page_size=64, write_batch_size=16,
         )  # fmt: skip
         parts.append(out.getvalue())

@@ -63,6 +63,11 @@ pub(super) fn nested_field<'t>(column: &'t Field, path: &str) -> Option<&'t Fiel
     steps(column.data_type(), path).map(|(_, field)| field)
 }
 
+/// Returns the type at a path, which is the column's own for an empty path.
+pub(super) fn type_at<'t>(column: &'t Field, path: &str) -> Option<&'t DataType> {
+    if path.is_empty() { Some(column.data_type()) } else { nested_field(column, path).map(Field::data_type) }
+}
+
 /// Resolves a path such as `.stops.0.lat` to the field or element index of each step, and the final field.
 fn steps<'t>(mut ty: &'t DataType, path: &str) -> Option<(Vec<usize>, &'t Field)> {
     let (mut steps, mut last) = (Vec::new(), None);

@@ -112,8 +112,19 @@ impl ParquetFile {
         (0..leaves.num_columns()).find(|leaf| leaves.get_column_root_idx(*leaf) == column)
     }
 
+    /// Returns the leaf at a `path` of struct fields, such as `.geo.lat`, within the top-level column `column`.
+    pub(super) fn leaf_at(&self, column: usize, path: &str) -> Option<usize> {
+        let (leaves, fields) = (self.leaves().columns(), path.split('.').skip(1));
+        let (first, count) = (self.leaf_of(column)?, fields.clone().count());
+        let own = (first..leaves.len()).take_while(|leaf| self.leaves().get_column_root_idx(*leaf) == column);
+        let mut inner = own.map(|leaf| (leaf, &leaves[leaf].path().parts()[1..]));
+        // A name means the first field that has it, even if that is no leaf.
+        let (leaf, parts) = inner.find(|(_, parts)| parts.iter().take(count).eq(fields.clone()))?;
+        (parts.len() == count).then_some(leaf)
+    }
+
     /// Returns the leaves of the sorted top-level `columns`, or all leaves.
-    fn leaves_of(&self, columns: Option<&[usize]>) -> Vec<usize> {
+    pub(super) fn leaves_of(&self, columns: Option<&[usize]>) -> Vec<usize> {
         let leaves = self.leaves();
         let is_read = |leaf: &usize| {
             columns.is_none_or(|columns| columns.binary_search(&leaves.get_column_root_idx(*leaf)).is_ok())

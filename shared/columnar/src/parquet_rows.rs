@@ -83,14 +83,8 @@ impl ParquetRows {
         let footer = metadata.file_metadata().clone();
         let descriptor = metadata.file_metadata().schema_descr();
         let mask = ProjectionMask::roots(descriptor, columns.iter().copied());
-        let leaves: Vec<usize> = (0..descriptor.num_columns()).filter(|leaf| mask.leaf_included(*leaf)).collect();
-        let row_bytes: u64 = leaves.iter().map(|leaf| value_bytes(&descriptor.column(*leaf))).sum::<u64>().max(1);
-        let batch_rows = if whole_blocks {
-            BLOCK_ROWS
-        } else {
-            // All row groups count, so that the batches do not depend on where a shard begins or ends.
-            part_of_block((ROW_BYTES_AT_ONCE / row_bytes).min(rows_at_once(metadata.row_groups(), &leaves)))
-        };
+        let row_bytes = row_bytes(file, &file.leaves_of(Some(columns)));
+        let batch_rows = if whole_blocks { BLOCK_ROWS } else { batch_rows_of(file, columns) };
         let (memory, kept) = resources;
         // Charge two batches, because the caller may still use one batch while the next is decoded.
         let rows_charge = memory.charge((2 * row_bytes).saturating_mul(batch_rows.min(rows.end - rows.start)))?;
@@ -206,19 +200,23 @@ fn nullable(types: &Schema) -> SchemaRef {
     Arc::new(Schema::new_with_metadata(fields, types.metadata().clone()))
 }
 
-/// Returns the number of rows that, on average, hold [`NESTED_VALUES_AT_ONCE`] values of a nested column.
-fn rows_at_once(groups: &[RowGroupMetaData], leaves: &[usize]) -> u64 {
-    let is_nested = |leaf: &usize| {
-        let chunk = groups.first().and_then(|group| group.columns().get(*leaf));
-        chunk.is_some_and(|chunk| chunk.column_descr().max_rep_level() > 0)
+fn row_bytes(file: &ParquetFile, leaves: &[usize]) -> u64 {
+    leaves.iter().map(|leaf| value_bytes(&file.leaves().columns()[*leaf])).sum::<u64>().max(1)
+}
+
+/// Returns how many rows of the ascending `columns` may be decoded together: on average, they hold at most
+/// [`NESTED_VALUES_AT_ONCE`] values of a nested column. All row groups count, so that the batches do not depend on where a
+/// shard begins or ends.
+pub(super) fn batch_rows_of(file: &ParquetFile, columns: &[usize]) -> u64 {
+    let leaves = file.leaves_of(Some(columns));
+    let chunk_rows = |group: usize, leaf: usize| {
+        let (rows, values) = (file.rows_of_group(group), file.chunk(group, leaf).values.cast_unsigned());
+        NESTED_VALUES_AT_ONCE.saturating_mul(rows.end - rows.start) / values.max(1)
     };
-    let chunk_rows = |group: &RowGroupMetaData, leaf: usize| {
-        let chunk = group.columns().get(leaf)?;
-        let (rows, values) = (group.num_rows().cast_unsigned(), chunk.num_values().cast_unsigned());
-        Some(NESTED_VALUES_AT_ONCE.saturating_mul(rows) / values.max(1))
-    };
-    let nested = leaves.iter().copied().filter(is_nested);
-    nested.flat_map(|leaf| groups.iter().filter_map(move |group| chunk_rows(group, leaf))).min().unwrap_or(u64::MAX)
+    let nested = leaves.iter().filter(|leaf| file.leaves().columns()[**leaf].max_rep_level() > 0);
+    let groups = 0..file.footer.row_groups.groups.len();
+    let rows = nested.flat_map(|leaf| groups.clone().map(|group| chunk_rows(group, *leaf)));
+    part_of_block(rows.fold(ROW_BYTES_AT_ONCE / row_bytes(file, &leaves), u64::min))
 }
 
 /// Presents some row groups to the `parquet` crate as if they were a whole file.

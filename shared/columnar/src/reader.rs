@@ -14,7 +14,7 @@ use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column};
-use quipu_spec::job::{ColumnType, TableColumn, TableSchema};
+use quipu_spec::job::{ColumnType, TableSchema};
 use quipu_table_base::TableError;
 use std::borrow::Cow;
 use std::ops::Range;
@@ -51,12 +51,26 @@ impl ColumnarFile {
         memory: &Arc<RunMemory>,
         kept: &Arc<KeptPages>,
     ) -> Result<ColumnarReader, TableError> {
+        self.read_variables(schema, (request, &[]), memory, kept)
+    }
+
+    /// Like [`Self::read`], with the variables of [`ColumnarReader::for_variables`].
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_variables(
+        &self,
+        schema: &TableSchema,
+        (request, variables): (RowsRequest<'_>, &[(String, ColumnType)]),
+        memory: &Arc<RunMemory>,
+        kept: &Arc<KeptPages>,
+    ) -> Result<ColumnarReader, TableError> {
         let (types, rows) = (self.checked_types(schema)?, request.rows.clone());
         let is_aligned = rows.start.is_multiple_of(BLOCK_ROWS) || self.next_group_start(rows.start) == rows.start;
         if request.whole_blocks && !is_aligned {
             return Err(TableError::BadSchema { reason: format!("row {} does not begin a block", rows.start) });
         }
-        let plan = ScanPlan::new(schema, &types, &request, memory)?;
+        let plan = ScanPlan::new(schema, &types, &request, memory)?.for_variables(variables);
         let origins = request.columns(schema).into_iter().map(ColumnOrigin::Stored).collect();
         let slice = FileSlice { file: self.clone(), rows, origins, kept: Arc::clone(kept), check: None };
         let scan = FileScan::new(&plan, slice, Arc::new(types))?;
@@ -84,15 +98,11 @@ impl ColumnarReader {
         Self::new(ScanPlan::new(schema, &types, &request, memory)?, request.rows, Vec::new(), files)
     }
 
-    /// Tells the reader which variable each requested column supplies. A variable is either the column itself, or a
-    /// dotted name such as `geo.lat` that selects a value inside the column.
-    pub fn for_variables(mut self, variables: &[(String, ColumnType)]) -> Self {
-        for ((_, column), (variable, ty)) in self.plan.inputs.iter_mut().zip(variables) {
-            if let Some(path) = variable.strip_prefix(&column.variable).filter(|path| !path.is_empty()) {
-                *column = TableColumn::new(path, variable, *ty);
-            }
-        }
-        self
+    /// Tells the reader of a dataset which variable each requested column supplies. A variable is either the column
+    /// itself, or a dotted name such as `geo.lat` that selects a value inside the column.
+    pub fn for_variables(self, variables: &[(String, ColumnType)]) -> Self {
+        debug_assert!(self.scans.is_empty(), "an open file has chosen its decoders");
+        Self { plan: self.plan.for_variables(variables), ..self }
     }
 
     /// Reads up to [`BLOCK_ROWS`] rows into `block`, which gets the columns that formulas read. Returns `None` if no
@@ -273,7 +283,7 @@ impl ColumnarReader {
         Ok(faults)
     }
 
-    /// Returns an array of `len` rows for each of the plan's columns.
+    /// Returns an array of `len` rows, at least one, for each of the plan's columns.
     fn read_arrays(&mut self, offsets: Option<&[u32]>, len: usize) -> Result<Vec<ArrayRef>, TableError> {
         map_slots(&self.plan, self.scans.last().is_some_and(|scan| scan.is_reversed), |slot| {
             let column = &self.plan.columns[slot];
@@ -282,7 +292,9 @@ impl ColumnarReader {
             }
             let mut parts = Vec::new();
             for (scan, _, offsets) in segments(&mut self.scans, offsets) {
-                parts.push(scan.read_array(&self.plan, slot, offsets.as_deref())?);
+                if !offsets.as_deref().is_some_and(<[u32]>::is_empty) {
+                    parts.push(scan.read_array(&self.plan, slot, offsets.as_deref())?);
+                }
             }
             if parts.len() > 1 {
                 let bytes = parts.iter().map(|part| unfolded_bytes(part)).sum();

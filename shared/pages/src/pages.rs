@@ -266,6 +266,11 @@ impl CheckedPages {
         plain.map(|page| (page.values.into(), page.uncompressed.max(page.size).into()))
     }
 
+    /// Returns the column's maximum definition level.
+    pub(super) fn value_level(&self) -> u32 {
+        self.levels[1].unsigned_abs().into()
+    }
+
     pub(super) fn has_large_dictionary(&self) -> bool {
         self.has_large_dictionary
     }

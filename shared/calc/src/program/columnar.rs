@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Column, RowState, Texts, Values};
-use quipu_spec::job::{Scalar, TableFormat, TableSchema};
+use quipu_spec::job::{ColumnType, Scalar, TableFormat, TableSchema};
 use quipu_table::columnar::{ColumnarFile, ColumnarReader, KeptPages, RowsRequest, Source, unfolded_bytes, unpack};
 use quipu_table::dataset::OpenParts;
 use quipu_table::render::{ColumnarWriteError, ColumnarWriter, ColumnsRenderer, OutputColumns, compacted};
@@ -74,7 +74,7 @@ impl OpenFile {
         &self,
         input: &'i ProgramInput,
         schema: &TableSchema,
-        request: RowsRequest<'_>,
+        (request, variables): (RowsRequest<'_>, &[(String, ColumnType)]),
         memory: &Arc<RunMemory>,
     ) -> Result<(&'i str, ColumnarReader), StepError> {
         let Some((path, file)) = self.single(input, schema)? else {
@@ -82,7 +82,7 @@ impl OpenFile {
                 return Err(RunError::Input("a shard of a columnar table arrived without its file".into()).into());
             };
             let reader = Arc::clone(slices).columnar_reader(Arc::clone(&self.parts), schema, request, memory)?;
-            return Ok(("the table", reader));
+            return Ok(("the table", reader.for_variables(variables)));
         };
         // Use a shard-local cache for an uploaded Arrow table. In the shared cache, one of its record batches would
         // keep the shard's whole input in memory.
@@ -90,7 +90,8 @@ impl OpenFile {
         let is_pinning = path == UPLOADED && schema.format == TableFormat::Arrow;
         let kept = if is_pinning { &own } else { &self.kept };
         memory.keep(kept);
-        let reader = file.read(schema, request, memory, kept).map_err(|error| at(path, error))?;
+        let reader =
+            file.read_variables(schema, (request, variables), memory, kept).map_err(|error| at(path, error))?;
         Ok((path, reader))
     }
 
@@ -173,10 +174,9 @@ impl<'a> ColumnarRows<'a> {
             request.decode = request.decode.deferred();
         }
         let decoded = request.columns(schema);
-        let (path, reader) = prepared.file.reader(input, schema, request, memory)?;
+        let (path, reader) = prepared.file.reader(input, schema, (request, &prepared.columns), memory)?;
         let renderer = ColumnsRenderer::new(schema, &prepared.layout, &decoded, spec.cell_format());
         let writer = if unencoded.is_none() { ChargedWriter::for_job(prepared, memory)? } else { None };
-        let reader = reader.for_variables(&prepared.columns);
         let (keyed, null_values) = (KeyedRows::for_job(prepared, memory)?, prepared.replaced_columns());
         Ok(Self {
             path: path.to_owned(),

@@ -99,8 +99,8 @@ impl CopyingRows {
         let encoded = all.without(&copied, &prepared.layout, &request.columns(schema));
         let writer = CopyingWriter::new(copy, all.clone(), encoded, range);
         request.rows.end = writer.end_row().unwrap_or(0).max(range.end);
-        let (path, reader) = prepared.file.reader(input, schema, request, memory)?;
-        let (path, reader) = (path.to_owned(), reader.for_variables(&prepared.columns));
+        let (path, reader) = prepared.file.reader(input, schema, (request, &prepared.columns), memory)?;
+        let path = path.to_owned();
         Ok(Some(Self { path, reader, writer, batch: None, charge: memory.charge(0)?, memory: Arc::clone(memory) }))
     }
 }

@@ -195,8 +195,7 @@ impl<'a> CutoffSearch<'a> {
             ..self.job.rows_request(rows)
         };
         let key = request.columns(self.schema).into_iter().enumerate().find(|(_, column)| Some(*column) == self.stored);
-        let (path, reader) = file.reader(input, self.schema, request, memory)?;
-        let reader = reader.for_variables(&self.job.columns);
+        let (path, reader) = file.reader(input, self.schema, (request, &self.job.columns), memory)?;
         Ok(ProbeRows { path: path.to_owned(), reader, key, null_values: self.job.replaced_columns() })
     }
 

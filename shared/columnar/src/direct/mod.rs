@@ -1,17 +1,17 @@
-//! Decodes the requested rows of flat Parquet columns from their pages straight into a block.
+//! Decodes the requested rows of flat Parquet columns, and of the fields of structs, from their pages straight into a block.
 //!
-//! This module handles the plain and dictionary encodings, which most files use. Other columns go through the `parquet`
-//! crate's Arrow reader, which cannot cheaply decode scattered rows or keep their strings dictionary-encoded, as this
-//! module does.
+//! Lists, strings in `DELTA_BYTE_ARRAY` and rare types go through the `parquet` crate's Arrow reader, which cannot cheaply decode
+//! scattered rows or keep their strings dictionary-encoded, as this module does.
 
 mod output;
 
 use super::cells::{Faults, check_unsigned, finish_moments, is_valid_moment, too_long};
 use super::guard::guarded;
+use super::nested::type_at;
 use super::parquet_file::ParquetFile;
 use super::statistics::{covers, ends};
 use arrow_schema::DataType;
-use parquet::basic::{Encoding, EncodingMask};
+use parquet::basic::EncodingMask;
 use quipu_kernel::columns::make_canonical;
 use quipu_pages::{
     CheckedPages, ChunkReader, DecodedCells, KeptPages, PageCharges, SharedSource, Storage, small_chunks,
@@ -22,7 +22,7 @@ use quipu_table_base::{STRING_CELL_BYTES_MAX, TableError, shorten};
 use std::ops::Range;
 use std::sync::Arc;
 
-pub(super) use output::OutputColumn;
+pub(super) use output::{OutputColumn, has_short_rows};
 
 /// Maximum total size of the chunks that are read together under a predicate, which may leave no row that needs most of
 /// them. Copying this much takes about as long as a few system calls.
@@ -52,24 +52,20 @@ pub(super) struct DirectColumn {
 }
 
 impl DirectColumn {
-    /// Creates a reader for `rows` of the column `index`. Returns `None` if the column's type or encoding requires the
-    /// `parquet` crate's Arrow reader.
+    /// Creates a reader for `rows` of the column `index`, or of its field at `path`. Returns `None` if the type or
+    /// encoding requires the `parquet` crate's Arrow reader.
     pub(super) fn new(
         file: &Arc<ParquetFile>,
-        index: usize,
+        (index, path): (usize, &str),
         (rows, gaps): (&Range<u64>, &Arc<[Range<u64>]>),
         charges: &Arc<PageCharges>,
         latest: Option<Arc<KeptPages>>,
     ) -> Option<Self> {
-        let (leaf, stored) = (file.leaf_of(index)?, file.types().fields().get(index)?.data_type().clone());
+        let stored = type_at(file.types().fields().get(index)?, path)?.clone();
+        let leaf = file.leaf_at(index, path)?;
         let storage = Storage::for_column(&file.leaves().columns()[leaf], &stored)?;
         let groups = file.groups_of(rows);
-        #[expect(deprecated, reason = "writers list it for levels that a flat column does not have")]
-        let is_known = |encoding| {
-            use Encoding as E;
-            matches!(encoding, E::PLAIN | E::PLAIN_DICTIONARY | E::RLE_DICTIONARY | E::RLE | E::BIT_PACKED)
-        };
-        let is_supported = |used: EncodingMask| used.as_i32() != 0 && used.encodings().all(is_known);
+        let is_supported = |used: EncodingMask| used.as_i32() != 0 && used.encodings().all(|own| storage.decodes(own));
         if !groups.clone().all(|group| is_supported(file.chunk(group, leaf).encodings)) {
             return None;
         }
@@ -226,8 +222,7 @@ impl DirectColumn {
                 let first = self.file.rows_of_group(number).start;
                 let pages =
                     pages.for_rows(&(self.rows.start.saturating_sub(first)..self.rows.end.saturating_sub(first)));
-                let is_optional = descriptor.max_def_level() > 0;
-                (number, ChunkReader::new(pages, self.storage, is_optional, self.text_bytes_max, first))
+                (number, ChunkReader::new(pages, self.storage, self.text_bytes_max, first))
             }
         };
         Ok(&mut self.chunk.insert(chunk).1)

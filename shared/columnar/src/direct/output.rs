@@ -4,6 +4,7 @@
 use super::DirectColumn;
 use crate::guard::invalid;
 use crate::in_memory::packed_flags;
+use crate::parquet_file::ParquetFile;
 use arrow_array::builder::{GenericStringBuilder, StringViewBuilder};
 use arrow_array::{
     Array, ArrayRef, BooleanArray, Int8Array, OffsetSizeTrait, StringViewArray, UInt32Array, make_array,
@@ -37,11 +38,7 @@ pub(crate) struct OutputColumn {
 impl OutputColumn {
     /// Wraps a column's page reader. Returns `None` if its strings are too long to be copied.
     pub(crate) fn new(mut pages: DirectColumn) -> Option<Self> {
-        let is_short = |group| {
-            let chunk = pages.file.chunk(group, pages.leaf);
-            chunk.uncompressed <= ROW_TEXT_BYTES_MAX.saturating_mul(chunk.values).min(CHUNK_TEXT_BYTES_MAX)
-        };
-        if pages.storage == Storage::Text && !pages.groups.clone().all(is_short) {
+        if pages.storage == Storage::Text && !has_short_rows(&pages.file, pages.groups.clone(), pages.leaf) {
             return None;
         }
         pages.text_bytes_max = usize::MAX;
@@ -134,6 +131,15 @@ impl OutputColumn {
         };
         primitive_array(ty, self.nulls.len(), values, nulls)
     }
+}
+
+/// Returns whether the chunks of `leaf` in `groups` are small, for each row and in total.
+pub(crate) fn has_short_rows(file: &ParquetFile, mut groups: Range<usize>, leaf: usize) -> bool {
+    groups.all(|group| {
+        let rows = file.rows_of_group(group);
+        let bytes_max = ROW_TEXT_BYTES_MAX.saturating_mul((rows.end - rows.start).cast_signed());
+        file.chunk(group, leaf).uncompressed <= bytes_max.min(CHUNK_TEXT_BYTES_MAX)
+    })
 }
 
 fn primitive_array(

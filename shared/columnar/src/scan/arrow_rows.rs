@@ -1,4 +1,4 @@
-//! Reads the columns that the page decoder does not handle: those of Arrow files, and nested or rarely encoded Parquet.
+//! Reads the columns that the page decoder does not handle: those of Arrow files, and repeated or rarely encoded Parquet.
 
 use super::ScanPlan;
 use crate::FileSlice;

@@ -4,6 +4,7 @@
 
 mod arrow_rows;
 mod coded;
+mod deferred_rows;
 mod encoder;
 mod plan;
 mod sources;
@@ -234,6 +235,7 @@ impl FileScan {
 
     /// Returns a slot's array for the segment's rows, and keeps it, because a page decoder cannot read rows again.
     pub(super) fn keep_array(&mut self, plan: &ScanPlan, slot: usize) -> Result<ArrayRef, TableError> {
+        self.sources.separate(slot);
         let array = self.read_array(plan, slot, None)?;
         Ok(Arc::clone(self.arrays[slot].insert(array)))
     }
@@ -247,10 +249,11 @@ impl FileScan {
     ) -> Result<ArrayRef, TableError> {
         let len = offsets.map_or(self.segment_len(), <[u32]>::len);
         match (&self.arrays[slot], &mut self.sources.arrays[slot], offsets) {
-            (Some(array), _, None) => Ok(Arc::clone(array)),
-            (Some(array), _, Some(offsets)) => {
-                let taken = arrow_select::take::take(array, &UInt32Array::from(offsets.to_vec()), None);
-                taken.map_err(|error| invalid(plan.format, error))
+            (Some(array), ..) => selected(plan, array, offsets),
+            (None, &mut ArraySource::DeferredArrow { reader, stored }, _) => {
+                let all = self.sources.deferred[reader].read(plan, stored, &self.segment);
+                let read = all.and_then(|all| self.in_table_type(plan, slot, selected(plan, &all, offsets)?));
+                self.checked(read)
             }
             (None, ArraySource::Constant(value), _) => {
                 let ty = plan.columns[slot].field.data_type();
@@ -283,6 +286,12 @@ impl FileScan {
             read
         }
     }
+}
+
+fn selected(plan: &ScanPlan, array: &ArrayRef, offsets: Option<&[u32]>) -> Result<ArrayRef, TableError> {
+    let Some(offsets) = offsets else { return Ok(Arc::clone(array)) };
+    arrow_select::take::take(array, &UInt32Array::from(offsets.to_vec()), None)
+        .map_err(|error| invalid(plan.format, error))
 }
 
 /// Reads each of the plan's columns. In either order, an error is that of the first column that fails.

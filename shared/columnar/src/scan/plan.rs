@@ -71,4 +71,14 @@ impl ScanPlan {
             memory: Arc::clone(memory),
         })
     }
+
+    /// Points the inputs whose `variables` are dotted names at those values.
+    pub(crate) fn for_variables(mut self, variables: &[(String, ColumnType)]) -> Self {
+        for ((_, column), (variable, ty)) in self.inputs.iter_mut().zip(variables) {
+            if let Some(path) = variable.strip_prefix(&column.variable).filter(|path| !path.is_empty()) {
+                *column = TableColumn::new(path, variable, *ty);
+            }
+        }
+        self
+    }
 }

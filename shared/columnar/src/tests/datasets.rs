@@ -295,3 +295,16 @@ fn nested_column_is_pruned_by_row_groups() {
     assert!(blocks.starts_with(&[1, 2]) && blocks.ends_with(&[5, 6, 7]) && !blocks.contains(&3), "{blocks:?}");
     assert_eq!(batches[0].slice(904, 3_192).columns(), table.slice(5_000, 3_192).columns());
 }
+
+#[test]
+fn block_of_selected_rows_ends_after_files_of_long_strings() {
+    let bytes = one_column(Arc::new(StringArray::from_iter_values((0..600).map(|row| format!("{row:8000}")))));
+    let files = Vec::from_iter((0..7).map(|_| Ok(slice(&bytes, 1))));
+    let (decode, rows) = (Decode::Selected, 0..4_200);
+    let request = RowsRequest { wanted: &[], decode, kept: None, whole_blocks: false, rows, predicates: &[] };
+    let (memory, mut block) = (RunMemory::new(ByteBudget::new("none", u64::MAX)), Block::default());
+    let mut reader =
+        ColumnarReader::from_files(Box::new(files.into_iter()), &schema(&bytes), request, &memory).unwrap();
+    reader.begin_block(&mut block).unwrap();
+    assert_eq!(block.len, 1_200);
+}

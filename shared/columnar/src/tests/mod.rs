@@ -3,6 +3,7 @@
 mod bounds;
 mod charges;
 mod datasets;
+mod decoders;
 mod footers;
 mod ipc;
 mod packing;
@@ -107,6 +108,8 @@ fn writer_settings(group_rows: usize) -> Vec<WriterProperties> {
             .set_dictionary_enabled(false)
             .set_column_encoding("text".into(), Encoding::DELTA_LENGTH_BYTE_ARRAY)
             .set_column_encoding("id".into(), Encoding::DELTA_BINARY_PACKED)
+            .set_column_encoding("x".into(), Encoding::BYTE_STREAM_SPLIT)
+            .set_column_encoding("half".into(), Encoding::BYTE_STREAM_SPLIT)
             .set_offset_index_disabled(true)
             .build(),
         builder().set_compression(Compression::LZ4_RAW).set_data_page_size_limit(3_000).build(),

@@ -1,10 +1,12 @@
 //! Reads the rows of one column chunk in order. A page that contains no requested row is not decompressed, and nor
 //! is a dictionary that no such row uses.
 
+use super::delta::DeltaDecoder;
 use super::hybrid::{Damaged, Hybrid};
 use super::nulls::{DecodedCells, count_values, value_indexes};
+use super::split::SplitDecoder;
 use super::stored_texts::StoredTexts;
-use super::values::{Storage, append_texts, check_indexes, find_texts};
+use super::values::{Storage, append_texts, check_indexes, find_texts, locate_texts};
 use crate::general;
 use crate::literals::{LiteralReader, TAG_BYTES_MAX};
 use crate::pages::CheckedPages;
@@ -52,13 +54,15 @@ struct PageBuffers {
     indexes: Vec<u32>,
     spans: Vec<(usize, usize)>,
     numbers: Vec<u8>,
+    ints: Vec<i64>,
 }
 
 /// Decodes the rows of one column chunk.
 pub struct ChunkReader {
     pages: CheckedPages,
     storage: Storage,
-    is_optional: bool,
+    /// The definition level of a value. A lower one means that the value, or a struct around it, is null.
+    value_level: u32,
     text_bytes_max: usize,
     dictionary: Dictionary,
     page: Option<DataPage>,
@@ -95,21 +99,19 @@ enum PageValues {
     Streamed(LiteralReader),
     Indexes(Hybrid),
     Booleans(Hybrid),
+    Deltas(DeltaDecoder),
+    /// The lengths of the strings that have not been read yet, and their bytes.
+    Lengths(DeltaDecoder, Bytes),
+    Split(SplitDecoder),
 }
 
 impl ChunkReader {
     /// Creates a reader for a chunk that begins at `first_row`.
-    pub fn new(
-        pages: CheckedPages,
-        storage: Storage,
-        is_optional: bool,
-        text_bytes_max: usize,
-        first_row: u64,
-    ) -> Self {
+    pub fn new(pages: CheckedPages, storage: Storage, text_bytes_max: usize, first_row: u64) -> Self {
         Self {
+            value_level: pages.value_level(),
             pages,
             storage,
-            is_optional,
             text_bytes_max,
             dictionary: Dictionary::None,
             page: None,
@@ -204,18 +206,18 @@ impl ChunkReader {
                 Page::DictionaryPage { .. } => return Err(Damaged.into()),
                 Page::DataPage { mut buf, encoding, .. } => {
                     // `CheckedPages` has checked the lengths of the levels.
-                    let len = if self.is_optional {
+                    let len = if self.value_level > 0 {
                         buf.first_chunk().map(|len| u32::from_le_bytes(*len) as usize)
                     } else {
                         None
                     };
                     let levels = len.map(|len| buf.split_to(4 + len).split_off(4));
-                    self.page = Some(DataPage::new(levels, buf, encoding, self.storage)?);
+                    self.page = Some(self.data_page(levels, buf, encoding)?);
                 }
                 Page::DataPageV2 { mut buf, encoding, rep_levels_byte_len, def_levels_byte_len, .. } => {
                     let mut levels = buf.split_to(rep_levels_byte_len as usize + def_levels_byte_len as usize);
-                    let levels = self.is_optional.then(|| levels.split_off(rep_levels_byte_len as usize));
-                    self.page = Some(DataPage::new(levels, buf, encoding, self.storage)?);
+                    let levels = (self.value_level > 0).then(|| levels.split_off(rep_levels_byte_len as usize));
+                    self.page = Some(self.data_page(levels, buf, encoding)?);
                 }
             }
         }
@@ -241,6 +243,41 @@ impl ChunkReader {
         Ok(())
     }
 
+    fn data_page(&self, levels: Option<Bytes>, values: Bytes, encoding: Encoding) -> Result<DataPage> {
+        let storage = self.storage;
+        let values = match encoding {
+            Encoding::PLAIN if storage == Storage::Boolean => PageValues::Booleans(Hybrid::from_bits(values)),
+            // The runs follow their length, which takes four bytes.
+            Encoding::RLE if storage == Storage::Boolean => {
+                PageValues::Booleans(Hybrid::new(values.slice(values.len().min(4)..), 1)?)
+            }
+            Encoding::PLAIN => PageValues::Plain(values),
+            Encoding::PLAIN_DICTIONARY | Encoding::RLE_DICTIONARY => {
+                // The first byte is the bit width of the dictionary indexes, but a page that holds only nulls may be
+                // empty.
+                let width = values.first().copied();
+                PageValues::Indexes(Hybrid::new(values.slice(usize::from(width.is_some())..), width.unwrap_or(0))?)
+            }
+            Encoding::DELTA_BINARY_PACKED if storage.decodes(encoding) => {
+                PageValues::Deltas(DeltaDecoder::new(values).ok_or(Damaged)?)
+            }
+            Encoding::DELTA_LENGTH_BYTE_ARRAY if storage.decodes(encoding) => {
+                let lengths = DeltaDecoder::new(values).ok_or(Damaged)?;
+                let bytes = lengths.rest().ok_or(Damaged)?;
+                PageValues::Lengths(lengths, bytes)
+            }
+            Encoding::BYTE_STREAM_SPLIT if storage.decodes(encoding) => {
+                PageValues::Split(SplitDecoder::new(values, storage.width()).ok_or(Damaged)?)
+            }
+            other => return Err(general(format!("a page has the encoding {other}, which the footer does not list"))),
+        };
+        Ok(DataPage { levels: levels.map(|levels| self.levels(levels)).transpose()?, values })
+    }
+
+    fn levels(&self, bytes: Bytes) -> Result<Hybrid, Damaged> {
+        Hybrid::new(bytes, (u32::BITS - self.value_level.leading_zeros()) as u8)
+    }
+
     fn streamed_page(&self) -> Option<DataPage> {
         // Only a whole page of INT96 is checked for overflow.
         if self.storage.width() == 0 || self.storage == Storage::Int96 {
@@ -248,13 +285,13 @@ impl ChunkReader {
         }
         let file = self.pages.file()?;
         let (mut literals, mut levels) = (self.pages.peek_literals()?, None);
-        if self.is_optional {
+        if self.value_level > 0 {
             let mut read = |len: usize| {
                 let mut bytes = (len <= STREAMED_LEVEL_BYTES_MAX).then(|| vec![0; len + TAG_BYTES_MAX])?;
                 literals.read(file, &mut bytes).map(|()| Bytes::from(bytes).slice(..len))
             };
             let len = u32::from_le_bytes(*read(4)?.first_chunk()?);
-            levels = Some(Hybrid::new(read(len as usize)?, 1).ok()?);
+            levels = Some(self.levels(read(len as usize)?).ok()?);
         }
         Some(DataPage { levels, values: PageValues::Streamed(literals) })
     }
@@ -311,14 +348,20 @@ impl ChunkReader {
         scratch: &mut PageBuffers,
         out: &mut DecodedCells<'_>,
     ) -> Result<()> {
-        let PageBuffers { flags, value_picks, indexes, spans, numbers } = scratch;
+        let PageBuffers { flags, value_picks, indexes, spans, numbers, ints } = scratch;
         let page = self.page.as_mut().ok_or(Damaged)?;
         self.row += count as u64;
         let (mut count, mut picks) = (count, picks.filter(|picks| picks.len() < count));
         if let Some(stream) = &mut page.levels
-            && !stream.skip_run_of(1, count)?
+            && !stream.skip_run_of(self.value_level, count)?
         {
-            stream.read_zeros(count, flags)?;
+            if self.value_level == 1 {
+                stream.read_zeros(count, flags)?;
+            } else {
+                stream.read(count, None, indexes)?;
+                flags.clear();
+                flags.extend(indexes.iter().map(|level| *level != self.value_level));
+            }
             match picks {
                 None => out.nulls.extend_from_slice(flags),
                 Some(rows) => {
@@ -332,6 +375,15 @@ impl ChunkReader {
             out.nulls.resize(out.nulls.len() + picks.map_or(count, <[u32]>::len), false);
         }
         let first = out.values.len();
+        let mut append_picked = |bytes: &[u8], spans: &mut Vec<(usize, usize)>, texts: &mut Texts| {
+            picks.into_iter().for_each(|picks| keep_rows(spans, picks));
+            let refuse = |index, len| out.too_long.push((first + index, len));
+            if let Texts::Plain(list) = texts {
+                return append_texts(bytes, spans, list, self.text_bytes_max, refuse);
+            }
+            let mut more = Texts::default();
+            append_texts(bytes, spans, more.plain(), self.text_bytes_max, refuse).map(|()| texts.append(&more))
+        };
         match (&mut page.values, &self.dictionary, &mut *out.values) {
             (PageValues::Booleans(bits), _, values) => {
                 let Column::Boolean(values) = values else { return Err(Damaged.into()) };
@@ -341,21 +393,31 @@ impl ChunkReader {
             }
             (PageValues::Plain(bytes), _, Column::String(texts)) => {
                 let len = find_texts(bytes, count, spans)?;
-                let bytes = bytes.split_to(len);
-                picks.into_iter().for_each(|picks| keep_rows(spans, picks));
-                let refuse = |index, len| out.too_long.push((first + index, len));
-                match texts {
-                    Texts::Plain(list) => append_texts(&bytes, spans, list, self.text_bytes_max, refuse)?,
-                    Texts::Coded { .. } => {
-                        let mut more = Texts::default();
-                        append_texts(&bytes, spans, more.plain(), self.text_bytes_max, refuse)?;
-                        texts.append(&more);
-                    }
-                }
+                append_picked(&bytes.split_to(len), spans, texts)?;
+            }
+            (PageValues::Lengths(lengths, bytes), _, values) => {
+                let Column::String(texts) = values else { return Err(Damaged.into()) };
+                ints.resize(count, 0);
+                lengths.read(ints, indexes)?;
+                let len = locate_texts(bytes, ints, spans)?;
+                append_picked(&bytes.split_to(len), spans, texts)?;
             }
             (PageValues::Plain(bytes), _, numbers) => {
                 let len = Some(count * self.storage.width()).filter(|len| *len <= bytes.len()).ok_or(Damaged)?;
                 self.storage.append_numbers(&bytes.split_to(len), picks, numbers)?;
+            }
+            (PageValues::Deltas(decoder), _, values) => {
+                ints.resize(count, 0);
+                decoder.read(ints, indexes)?;
+                picks.into_iter().for_each(|picks| keep_rows(ints, picks));
+                self.storage.append_wrapped(ints, values)?;
+            }
+            (PageValues::Split(decoder), _, values) => {
+                // Interleaving all values is vectorised.
+                let is_dense = picks.is_none_or(|picks| 8 * picks.len() > count);
+                let (gathered, picked) = if is_dense { (None, picks) } else { (picks, None) };
+                decoder.read(count, gathered, numbers)?;
+                self.storage.append_numbers(numbers, picked, values)?;
             }
             (PageValues::Streamed(literals), _, values) => {
                 let (len, left) = (count * self.storage.width(), literals.bytes_left());
@@ -458,27 +520,11 @@ impl DataPage {
             PageValues::Plain(bytes) => PageValues::Plain(bytes.clone()),
             PageValues::Indexes(stream) => PageValues::Indexes(stream.clone()),
             PageValues::Booleans(stream) => PageValues::Booleans(stream.clone()),
+            PageValues::Deltas(decoder) => PageValues::Deltas(decoder.clone()),
+            PageValues::Lengths(lengths, bytes) => PageValues::Lengths(lengths.clone(), bytes.clone()),
+            PageValues::Split(decoder) => PageValues::Split(decoder.clone()),
             PageValues::Streamed(_) => return None,
         };
         Some(Self { levels: self.levels.clone(), values })
-    }
-
-    fn new(levels: Option<Bytes>, values: Bytes, encoding: Encoding, storage: Storage) -> Result<Self> {
-        let values = match encoding {
-            Encoding::PLAIN if storage == Storage::Boolean => PageValues::Booleans(Hybrid::from_bits(values)),
-            // The runs follow their length, which takes four bytes.
-            Encoding::RLE if storage == Storage::Boolean => {
-                PageValues::Booleans(Hybrid::new(values.slice(values.len().min(4)..), 1)?)
-            }
-            Encoding::PLAIN => PageValues::Plain(values),
-            Encoding::PLAIN_DICTIONARY | Encoding::RLE_DICTIONARY => {
-                // The first byte is the bit width of the dictionary indexes, but a page that holds only nulls may be
-                // empty.
-                let width = values.first().copied();
-                PageValues::Indexes(Hybrid::new(values.slice(usize::from(width.is_some())..), width.unwrap_or(0))?)
-            }
-            other => return Err(general(format!("a page has the encoding {other}, which the footer does not list"))),
-        };
-        Ok(Self { levels: levels.map(|levels| Hybrid::new(levels, 1)).transpose()?, values })
     }
 }

@@ -154,7 +154,7 @@ impl Hybrid {
 }
 
 #[inline(always)]
-fn value_at(bytes: &[u8], bit: usize, width: usize) -> u32 {
+pub(super) fn value_at(bytes: &[u8], bit: usize, width: usize) -> u32 {
     let rest = bytes.get(bit / 8..).unwrap_or_default();
     let word = match rest.first_chunk() {
         Some(word) => u64::from_le_bytes(*word),
@@ -164,7 +164,7 @@ fn value_at(bytes: &[u8], bit: usize, width: usize) -> u32 {
 }
 
 /// Fills `out` with the bit-packed values of `width` bits that start at bit offset `bit`.
-fn unpack(bytes: &[u8], mut bit: usize, width: usize, mut out: &mut [u32]) {
+pub(super) fn unpack(bytes: &[u8], mut bit: usize, width: usize, mut out: &mut [u32]) {
     let one = |out: &mut u32, bit: &mut usize| (*out, *bit) = (value_at(bytes, *bit, width), *bit + width);
     while !bit.is_multiple_of(8)
         && let Some(first) = out.split_off_first_mut()

@@ -1,8 +1,10 @@
-//! Decodes the plain and the dictionary encoding of flat columns straight into a block's column.
+//! Decodes the pages of columns without repetition straight into a block's column.
 
 mod chunk;
+mod delta;
 mod hybrid;
 mod nulls;
+mod split;
 mod stored_texts;
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 use super::hybrid::Damaged;
 use crate::pages::JULIAN_DAY_OF_1970;
 use arrow_schema::{DataType, TimeUnit};
-use parquet::basic::Type;
+use parquet::basic::{Encoding, Type};
 use parquet::schema::types::ColumnDescriptor;
 use quipu_spec::block::{Column, Decimals, TextList};
 use quipu_spec::calendar::MICROSECONDS_PER_DAY;
@@ -35,11 +35,11 @@ pub enum Storage {
 }
 
 impl Storage {
-    /// Returns the representation of a column's values, or `None` if the column is nested or this module cannot decode
-    /// its type.
+    /// Returns the representation of a column's values, or `None` if the column is repeated or this module cannot
+    /// decode its type.
     pub fn for_column(leaf: &ColumnDescriptor, stored: &DataType) -> Option<Self> {
         use DataType as T;
-        if leaf.max_rep_level() != 0 || leaf.max_def_level() > 1 {
+        if leaf.max_rep_level() != 0 {
             return None;
         }
         let is_decimal = matches!(stored, T::Decimal32(_, 0..) | T::Decimal64(_, 0..) | T::Decimal128(_, 0..));
@@ -67,6 +67,19 @@ impl Storage {
         })
     }
 
+    /// Returns whether this module decodes values or levels in `encoding`.
+    #[expect(deprecated, reason = "writers list BIT_PACKED for levels that a column does not have")]
+    pub fn decodes(self, encoding: Encoding) -> bool {
+        use Encoding as E;
+        match encoding {
+            E::PLAIN | E::PLAIN_DICTIONARY | E::RLE_DICTIONARY | E::RLE | E::BIT_PACKED => true,
+            E::DELTA_BINARY_PACKED => matches!(self, Self::Int32 | Self::Unsigned(_) | Self::Int64),
+            E::DELTA_LENGTH_BYTE_ARRAY => self == Self::Text,
+            E::BYTE_STREAM_SPLIT => !matches!(self, Self::Int96 | Self::Boolean | Self::Text),
+            _ => false,
+        }
+    }
+
     /// Returns the bytes per number, or 0 for booleans and strings.
     pub(super) fn width(self) -> usize {
         match self {
@@ -76,6 +89,17 @@ impl Storage {
             Self::BigEndian(width) | Self::WideDecimal { width, .. } => width,
             Self::Boolean | Self::Text => 0,
         }
+    }
+
+    /// Appends `ints` to `column`, without the bits beyond the stored width.
+    pub(super) fn append_wrapped(self, ints: &[i64], column: &mut Column) -> Result<(), Damaged> {
+        let out = ints_of(column)?;
+        match self {
+            Self::Int32 => out.extend(ints.iter().map(|int| i64::from(*int as i32))),
+            Self::Unsigned(bits) => out.extend(ints.iter().map(|int| int & i64::from(u32::MAX >> (32 - bits)))),
+            _ => out.extend_from_slice(ints),
+        }
+        Ok(())
     }
 
     /// Appends plain-encoded numbers from `bytes` to `column`: the numbers at `indexes`, or all of them if `indexes` is
@@ -107,11 +131,7 @@ impl Storage {
         let ints = match column {
             Column::Float(floats) if self == Self::Double => return append(bytes, indexes, floats, f64::from_le_bytes),
             Column::Float(floats) => return append(bytes, indexes, floats, |word| f32::from_le_bytes(word).into()),
-            Column::Int(ints)
-            | Column::Date(ints)
-            | Column::Timestamp(ints)
-            | Column::Decimal(Decimals::Scaled { units: ints, .. }) => ints,
-            _ => return Err(Damaged),
+            column => ints_of(column)?,
         };
         match self {
             Self::Int32 => append(bytes, indexes, ints, |word| i32::from_le_bytes(word).into()),
@@ -132,6 +152,16 @@ impl Storage {
             Self::WideDecimal { .. } => Err(Damaged),
             _ => append(bytes, indexes, ints, i64::from_le_bytes),
         }
+    }
+}
+
+fn ints_of(column: &mut Column) -> Result<&mut Vec<i64>, Damaged> {
+    match column {
+        Column::Int(ints)
+        | Column::Date(ints)
+        | Column::Timestamp(ints)
+        | Column::Decimal(Decimals::Scaled { units: ints, .. }) => Ok(ints),
+        _ => Err(Damaged),
     }
 }
 
@@ -214,6 +244,19 @@ pub(super) fn find_texts(bytes: &[u8], count: usize, spans: &mut Vec<(usize, usi
         *span = (start, end);
     }
     if end <= bytes.len() { Ok(end) } else { Err(Damaged) }
+}
+
+/// Like [`find_texts`], for adjacent strings with these `lengths`, of which only the low 32 bits count.
+pub(super) fn locate_texts(bytes: &[u8], lengths: &[i64], spans: &mut Vec<(usize, usize)>) -> Result<usize, Damaged> {
+    let (mut end, mut splits_character) = (0_usize, false);
+    spans.clear();
+    spans.extend(lengths.iter().map(|len| {
+        let start = end;
+        end = end.saturating_add(*len as u32 as usize);
+        splits_character |= bytes.get(start).is_some_and(|byte| byte & 0xc0 == 0x80);
+        (start, end)
+    }));
+    if end <= bytes.len() && !splits_character { Ok(end) } else { Err(Damaged) }
 }
 
 /// Appends the strings at `spans` of `bytes` to `list`. A string longer than `bytes_max` is replaced by an empty

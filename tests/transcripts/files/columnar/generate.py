@@ -276,9 +276,10 @@ def damaged_pages() -> None:
         options = {"use_dictionary": False, "column_encoding": encoding, "store_schema": False}
         write(f"damaged/{encoding.lower()}.parquet", columns, write_statistics=False, **options)
     deltas = {"use_dictionary": False, "column_encoding": "DELTA_BINARY_PACKED", "compression": "none"}
-    write("damaged/varint.parquet", {"v": [0, 2**62, 0]}, write_statistics=False, store_schema=False, **deltas)
-    # The minimum delta, -2^62, becomes a varint without an end.
-    replace("damaged/varint.parquet", b"\xff" * 8 + b"\x7f\x40\0\0", b"\xff" * 12)
+    for name, values in [("varint", [0, 2**62, 0]), ("varint-list", [[0, 2**62, 0]])]:
+        write(f"damaged/{name}.parquet", {"v": values}, write_statistics=False, store_schema=False, **deltas)
+        # The minimum delta, -2^62, becomes a varint without an end.
+        replace(f"damaged/{name}.parquet", b"\xff" * 8 + b"\x7f\x40\0\0", b"\xff" * 12)
 
 
 if __name__ == "__main__":
