@@ -4,7 +4,9 @@ use crate::exchange::spilled_input::SpilledInput;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_calc::lookup::LoadedLookup;
-use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};
+use quipu_calc::program::{
+    CompileError, Fingerprints, JobProgram, ProgramInput, ProgramOutput, RunControl, RunError, SharedThreshold,
+};
 use quipu_calc::reduce::RunIndex;
 use quipu_calc::table::dataset::ScannedInput;
 use quipu_net::wire::{FileRange, Lease, OutputProof, RunBytes, RunSource, RunSources};
@@ -50,6 +52,7 @@ pub struct OpenJob {
     /// A cache of run indexes, keyed by checksum, with their total size in bytes. Every shard of the job needs these
     /// indexes.
     pub run_indexes: Mutex<(HashMap<u64, Arc<RunIndex>>, usize)>,
+    pub threshold: SharedThreshold,
     program: OnceLock<Result<JobProgram, CompileError>>,
 }
 
@@ -73,6 +76,7 @@ impl OpenJob {
             scan: OnceLock::new(),
             sink_checked: Mutex::new(false),
             run_indexes: Mutex::default(),
+            threshold: SharedThreshold::default(),
             program: OnceLock::new(),
             fingerprints: Fingerprints::default(),
         }

@@ -236,9 +236,10 @@ fn run(
     range: Range<u64>,
     input: &ProgramInput,
     lookups: &[Arc<LoadedLookup>],
-    ExecutorArgs { memory, storage, cache, .. }: &ExecutorArgs,
+    ExecutorArgs { memory, storage, cache, exchange, .. }: &ExecutorArgs,
 ) -> Result<ProgramOutput, RunError> {
-    let program = match (other, Stage::from_id(task.lease.job)) {
+    let stage = Stage::from_id(task.lease.job);
+    let program = match (other, stage) {
         (Some(program), _) => program,
         (None, Some(Stage::Window(level, _))) => &windows::pass_of(task, level)?.arguments,
         _ => task.job.program()?,
@@ -252,7 +253,14 @@ fn run(
         tracing::debug!(first_row = task.first_row, "shard found in the cache");
         return Ok(output);
     }
-    let output = program.run_with(range, input, lookups, &task.control, memory)?;
+    // An output that is stored or compared must not depend on other shards.
+    let is_read_once = exchange.is_embedded()
+        && entry.is_none()
+        && task.job.sink.get().is_none()
+        && task.job.spec.queue.verify_permille == 0;
+    let threshold =
+        (is_read_once && other.is_none() && matches!(stage, None | Some(Stage::Rows))).then_some(&task.job.threshold);
+    let output = program.run_sharing(range, (input, lookups), threshold, &task.control, memory)?;
     if let Some(Err(error)) = entry.map(|(cache, key)| cache.put(&key, &output)) {
         tracing::error!(error = %error, "write to the cache (worker.cache_dir)");
     }

@@ -35,6 +35,7 @@ mod results;
 mod run;
 mod scope;
 mod sensitivity;
+mod shared_threshold;
 mod sheet;
 mod slices;
 mod sort_keys;
@@ -62,6 +63,7 @@ pub use notes::stringified_note;
 pub use quipu_kernel::control::RunControl;
 pub(crate) use results::scalar_of_json;
 pub use results::{GroupBlockSink, ResultShape};
+pub use shared_threshold::SharedThreshold;
 #[doc(hidden)]
 pub use slices::{SlicePlan, SliceStep};
 pub use sort_keys::sort_column;

@@ -15,6 +15,7 @@ use super::formulas::Reduced;
 use super::grid::{ShardGrid, reduce_without_inputs};
 use super::nulls::{BlockFill, take_cell_errors};
 use super::output::ShardText;
+use super::shared_threshold::SharedThreshold;
 use super::sheet::ValueSource;
 use super::streamed::StreamedRows;
 use super::supplied::SupplyRun;
@@ -74,15 +75,21 @@ impl JobProgram {
         control: &Arc<RunControl>,
         memory: &Arc<RunMemory>,
     ) -> Result<ProgramOutput, RunError> {
-        self.run_task(&ShardRun {
-            range,
-            input,
-            lookups,
-            control,
-            memory,
-            depends_on_end: Cell::default(),
-            batches: None,
-        })
+        self.run_task(&ShardRun::new(range, (input, lookups), control, memory))
+    }
+
+    /// Like [`Self::run_with`]. If the job has a sort and a limit, its shards share `threshold`, and two attempts at
+    /// a shard may differ in rows beyond the limit.
+    #[doc(hidden)]
+    pub fn run_sharing(
+        &self,
+        range: Range<u64>,
+        input: (&ProgramInput, &[Arc<LoadedLookup>]),
+        threshold: Option<&SharedThreshold>,
+        control: &Arc<RunControl>,
+        memory: &Arc<RunMemory>,
+    ) -> Result<ProgramOutput, RunError> {
+        self.run_task(&ShardRun { shared_threshold: threshold, ..ShardRun::new(range, input, control, memory) })
     }
 
     /// Like [`Self::run_with`], but returns the rows of an Arrow output as record batches instead of encoding them. The
@@ -91,13 +98,13 @@ impl JobProgram {
     pub fn run_unencoded(
         &self,
         range: Range<u64>,
-        (input, lookups): (&ProgramInput, &[Arc<LoadedLookup>]),
+        input: (&ProgramInput, &[Arc<LoadedLookup>]),
         control: &Arc<RunControl>,
         memory: &Arc<RunMemory>,
     ) -> Result<(ProgramOutput, Vec<RecordBatch>), RunError> {
-        let (rows, depends_on_end) = (RefCell::default(), Cell::default());
+        let rows = RefCell::default();
         let batches = (self.spec.format == RowFormat::Arrow).then_some(&rows);
-        let output = self.run_task(&ShardRun { range, input, lookups, control, memory, depends_on_end, batches })?;
+        let output = self.run_task(&ShardRun { batches, ..ShardRun::new(range, input, control, memory) })?;
         Ok((output, rows.into_inner()))
     }
 
@@ -146,7 +153,7 @@ impl JobProgram {
         else {
             return Err(RunError::Input("the shards of this job have no record batches".into()));
         };
-        let task = ShardRun { range, input, lookups, control, memory, depends_on_end: Cell::default(), batches: None };
+        let task = ShardRun::new(range, (input, lookups), control, memory);
         let _entered = memory.enter();
         let rows = ColumnarRows::open(&task.range, input, self, schema, memory, Some((output, sink)));
         task.finish(&self.spec, rows.and_then(|rows| Shard::new(&task, self, 0)?.run(rows)))
@@ -161,11 +168,22 @@ pub(super) struct ShardRun<'a> {
     pub(super) memory: &'a Arc<RunMemory>,
     /// Set if the output of any row may depend on where `range` ends, because of a [cutoff](super::cutoff).
     pub(super) depends_on_end: Cell<bool>,
+    pub(super) shared_threshold: Option<&'a SharedThreshold>,
     /// Receives the rows at the end of the shard, if they are not encoded.
     batches: Option<&'a RefCell<Vec<RecordBatch>>>,
 }
 
-impl ShardRun<'_> {
+impl<'a> ShardRun<'a> {
+    fn new(
+        range: Range<u64>,
+        (input, lookups): (&'a ProgramInput, &'a [Arc<LoadedLookup>]),
+        control: &'a Arc<RunControl>,
+        memory: &'a Arc<RunMemory>,
+    ) -> Self {
+        let (depends_on_end, shared_threshold, batches) = Default::default();
+        Self { range, input, lookups, control, memory, depends_on_end, shared_threshold, batches }
+    }
+
     fn first_row(&self) -> u64 {
         if let ProgramInput::Scanned(input) = self.input { input.first_row(&self.range) } else { self.range.start }
     }

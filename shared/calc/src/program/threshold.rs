@@ -3,13 +3,14 @@
 //!
 //! The threshold is the `limit`-th smallest sort key so far. It is applied after the formulas, so it does not change
 //! which rows fail. It depends only on the shard's own rows and on its [cutoff](super::cutoff), so all
-//! attempts at a shard have the same output.
+//! attempts at a shard have the same output, unless the caller supplies a [`SharedThreshold`].
 
 use super::JobProgram;
 use super::cutoff::CutoffSearch;
 use super::key_encoding::{KeyEncoder, numeric_keys};
 use super::ranks::{compare_rows, ranks};
 use super::run::{Rows, ShardRun, narrow};
+use super::shared_threshold::SharedThreshold;
 use super::sort_keys::sort_column;
 use crate::error::{RunError, StepError};
 use arrow_array::cast::AsArray;
@@ -108,6 +109,7 @@ pub(super) struct Threshold<'a> {
     /// No row with a greater rank is within the limit.
     cutoff: f64,
     search: Option<CutoffSearch<'a>>,
+    shared: Option<&'a SharedThreshold>,
     offsets: Vec<u32>,
     charge: Charge,
     memory: &'a RunMemory,
@@ -163,6 +165,7 @@ impl<'a> Threshold<'a> {
             bound: None,
             cutoff: f64::INFINITY,
             search,
+            shared: task.shared_threshold,
             offsets: Vec::new(),
             charge,
             memory: task.memory,
@@ -186,11 +189,12 @@ impl<'a> Threshold<'a> {
         if block.len == 0 || !self.output.accepts(values) {
             return Ok(offsets);
         }
-        let output = self.output;
+        self.cutoff = self.shared.map_or(self.cutoff, |shared| shared.cutoff().min(self.cutoff));
+        let (output, states) = (self.output, self.output.states(values));
         let kept = if self.is_ruled_out(rows) {
             Vec::new()
         } else {
-            self.passing(output.states(values), &mut |key| key.read(output, rows, (block, values), offsets))?
+            self.passing(block.first_row, states, &mut |key| key.read(output, rows, (block, values), offsets))?
         };
         if kept.len() == block.len {
             return Ok(offsets);
@@ -215,6 +219,7 @@ impl<'a> Threshold<'a> {
     /// later key columns only if the first column leaves any candidates.
     fn passing(
         &mut self,
+        first_row: u64,
         states: &[RowState],
         read: &mut dyn FnMut(&KeySource) -> Result<ArrayRef, StepError>,
     ) -> Result<Vec<u32>, StepError> {
@@ -258,6 +263,9 @@ impl<'a> Threshold<'a> {
             passing.retain(|(_, key)| *key <= (rank, bound));
             self.bound = Some((rank, bound.into()));
             self.charge.shrink_to(self.best.memory_bytes());
+        }
+        if let Some(shared) = self.shared {
+            shared.push(first_row, passing.iter().map(|(_, (rank, _))| *rank), self.limit);
         }
         Ok(passing.into_iter().map(|(row, _)| row).collect())
     }

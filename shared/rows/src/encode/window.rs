@@ -187,7 +187,8 @@ mod tests {
     use arrow_ipc::writer::StreamWriter;
     use quipu_calc::budget::ByteBudget;
     use quipu_calc::memory::RunMemory;
-    use quipu_calc::program::ProgramInput;
+    use quipu_calc::program::{ProgramInput, SharedThreshold};
+    use quipu_spec::BLOCK_ROWS;
     use quipu_spec::job::{Axis, AxisValues, JobKind, OnError};
 
     /// Runs a sweep as one shard. Returns its first 20 sorted rows with its failed rows, and the rows of its output.
@@ -212,6 +213,34 @@ mod tests {
             assert_eq!(result, top_of_sweep(keys, None).0, "{keys}");
             assert!(rows < 1_000, "{keys}: {rows} rows");
         }
+    }
+
+    #[test]
+    fn shared_threshold_keeps_the_limit_when_shards_repeat() {
+        const SHARDS: u64 = 16;
+        let stop = (SHARDS * BLOCK_ROWS).cast_signed();
+        let axes = vec![Axis { name: "i".into(), values: AxisValues::IntRange { start: 0, stop, step: 1 } }];
+        let kind = JobKind::Sweep { formula: "i * 7919 % 20011".into(), name: "r".into(), axes };
+        let run = |shared: Option<&SharedThreshold>| {
+            let mut spec = JobSpec { client_limit: Some(100), ..JobSpec::new(kind.clone()) };
+            let window = SortLimit { limit: 100, sort: vec![SortKey::parse("r")] };
+            let (mut encoder, mut out) = (window.encoder(&mut spec, &LimitReached::default()), Vec::new());
+            let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
+            let memory = RunMemory::new(ByteBudget::new("memory", 1 << 30));
+            let attempt = |shard: u64| {
+                let (rows, input) = (shard * BLOCK_ROWS..(shard + 1) * BLOCK_ROWS, &ProgramInput::Generated);
+                program.run_sharing(rows, (input, &[]), shared, &Arc::default(), &memory).unwrap().bytes
+            };
+            // The outputs of these attempts are lost.
+            [9; 30].into_iter().chain([15, 3]).for_each(|shard| drop(attempt(shard)));
+            let rows = Vec::from_iter((0..SHARDS).map(attempt)).concat();
+            encoder.push(&[program.header(), &rows].concat(), &mut out).unwrap();
+            encoder.finish(&mut out).unwrap();
+            (out, count_arrow_rows(&rows))
+        };
+        let (shared, alone) = (run(Some(&SharedThreshold::default())), run(None));
+        assert_eq!(shared.0, alone.0);
+        assert!(3 * shared.1 < alone.1, "{} and {} rows", shared.1, alone.1);
     }
 
     /// Limits two batches of three rows each, of which the second has arrived in part.
