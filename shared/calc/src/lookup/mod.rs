@@ -25,7 +25,8 @@ use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, TableSchema};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
 use quipu_table::columnar::Source;
-use quipu_table::{arrow_schema, check_formula_inputs, check_schema, column_of};
+use quipu_table::columnar::default_type;
+use quipu_table::{TableError, arrow_schema, check_formula_inputs, check_schema, column_of, words};
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
@@ -314,7 +315,11 @@ impl JoinColumns {
         }
         let mut values = join.columns.iter().map(find_column).collect::<Result<Vec<_>, _>>()?;
         if values.is_empty() {
-            values.extend((0..schema.columns.len()).filter(|index| !compared.contains(index) && Some(*index) != to));
+            let types = arrow_schema(schema).map_err(refused)?;
+            let is_readable =
+                |index: usize| types.as_ref().is_none_or(|all| default_type(all.field(index).data_type()).is_some());
+            let others = (0..schema.columns.len()).filter(|index| !compared.contains(index) && Some(*index) != to);
+            values.extend(others.filter(|index| is_readable(*index)));
         }
         let columns = Self { compared, to, values };
         let read: Vec<String> = columns.read().iter().map(|index| schema.columns[*index].variable.clone()).collect();
@@ -334,6 +339,21 @@ impl JoinColumns {
         read.dedup();
         read
     }
+}
+
+/// Fails if one of `formulas` names a column of the lookup `name` that no formula can read, or a value inside it.
+pub(crate) fn check_named_columns<'f>(
+    (name, schema): (&str, &TableSchema),
+    formulas: impl Iterator<Item = &'f str>,
+) -> Result<(), CompileError> {
+    let column_in = |word: &str| Some(word.strip_prefix(name)?.strip_prefix('.')?.split('.').next()?.to_owned());
+    check_formula_inputs(schema, &Vec::from_iter(formulas.flat_map(words).filter_map(column_in))).map_err(|error| match error {
+        TableError::Unreadable { column, stored } => refused(format!(
+            "its column {column:?} is {stored}, which a formula can't read; first write the values inside a struct or list to \
+             columns of their own, with quipu map TABLE --set"
+        )),
+        error => refused(error),
+    })
 }
 
 /// Rejects lookup keys whose types can never match. `columns` holds the types of the table's key columns, and `given`

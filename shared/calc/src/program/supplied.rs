@@ -11,8 +11,8 @@ use super::sheet::own_name;
 use super::{CompileError, JobProgram, RunControl};
 use crate::error::{RunError, StepError};
 use crate::lookup::{
-    JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, WindowValues, check_keys, check_size, lookup_error,
-    numeric_column,
+    JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, WindowValues, check_keys, check_named_columns, check_size,
+    lookup_error, numeric_column,
 };
 use crate::row_number::{ROW_NUMBER, has_window_values, reads_row_number};
 use quipu_engine::source::{EmpiricalValues, ROWS_MAX, RowSource, SampleSource};
@@ -163,6 +163,7 @@ impl Supplies {
             return Err(refuse(Code::BadLookup)(&"choose a name of letters, digits and underscores"));
         }
         let columns = JoinColumns::new(&table.schema, join)?;
+        check_named_columns((name, &table.schema), job.spec.formulas())?;
         let (mut reads, mut compared, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
         for (key, column) in join.compared().zip(&columns.compared) {
             let own = format!("{name}.{}", table.schema.columns[*column].variable);
