@@ -7,6 +7,7 @@ use crate::output::destination::Destination;
 use crate::rows::RowsPlan;
 use crate::runner::JobOptions;
 use crate::signals::blocking;
+use crate::staged::PendingOutput;
 use crate::{Session, runner, warnings};
 use quipu_dataset::{format_of_extension, words_of};
 use quipu_node::objects::is_url;
@@ -100,7 +101,12 @@ impl RejectOptions {
         runner::verdict(session, &job)?;
         let is_failure = self.strict_exit && job.rows_failed > 0;
         let mut hidden_rejects = None;
-        if let Some(mut out) = out {
+        // The table may have changed since the committed run, whose rejects are then the only record of its missing rows.
+        if let (PendingOutput::Staged { is_repeat: true, .. }, Some(path), false) = (&output, &self.rejects, is_direct)
+            && path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0)
+        {
+            session.ui.advise(&format!("{} is left unchanged, because this run commits no rows", path.display()));
+        } else if let Some(mut out) = out {
             let (table, limits) = (table.local(&session.planner.config), session.formula_limits.clone());
             let lookups = lookups.map_or_else(load_lookups, Ok)?;
             // Keep computing the sort keys, because an error in a sort key also fails a row. Do not sort, because

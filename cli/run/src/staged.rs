@@ -122,6 +122,7 @@ pub(crate) struct Staging {
     review: Option<CommitReview>,
     /// Whether workers write and commit the files, so that the job's outcome counts even after a signal.
     is_direct: bool,
+    is_repeat: bool,
 }
 
 async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Failure> {
@@ -219,7 +220,7 @@ impl StagedOutput {
             let warning = blocking(&session.signals, move || Ok(output_file_warning(&url))).await?;
             warning.iter().for_each(|text| session.ui.warn(text));
             let thread = spawn_blocking(move || self.0.stage_object(&mut results));
-            return Ok(Some((out, Staging { thread, review: None, is_direct: false })));
+            return Ok(Some((out, Staging { thread, review: None, is_direct: false, is_repeat: false })));
         }
         // A job on an embedded cluster dies with this process. So this process holds a file lock for the run, from
         // which other writers can tell whether the run has died.
@@ -259,8 +260,11 @@ impl StagedOutput {
         *spec = job;
         writer.set_sink(spec);
         apply_strict(session, spec);
-        let review = writer.take_review();
-        Ok(Some((out, Staging { thread: spawn_blocking(move || writer.stage(&mut results)), review, is_direct })))
+        let (review, is_repeat) = (writer.take_review(), writer.is_repeat());
+        Ok(Some((
+            out,
+            Staging { thread: spawn_blocking(move || writer.stage(&mut results)), review, is_direct, is_repeat },
+        )))
     }
 }
 
@@ -285,7 +289,10 @@ impl Staging {
             staged = &mut thread => staged,
         };
         match ran {
-            Ok(ran) => Ok((ran, PendingOutput::Staged(staged?, self.review.map(Box::new)))),
+            Ok(ran) => Ok((
+                ran,
+                PendingOutput::Staged { commit: staged?, review: self.review.map(Box::new), is_repeat: self.is_repeat },
+            )),
             // A broken pipe means that the staging thread has failed, so prefer that thread's error.
             Err(failure) if failure.exit == Exit::BrokenPipe => Err(staged.err().unwrap_or(failure)),
             Err(failure) => Err(failure),
@@ -298,7 +305,12 @@ pub(crate) enum PendingOutput {
     /// The output went to a stream or to memory.
     Delivered,
     File(Box<Destination>),
-    Staged(PendingCommit, Option<Box<CommitReview>>),
+    Staged {
+        commit: PendingCommit,
+        review: Option<Box<CommitReview>>,
+        /// Whether an earlier run with the same idempotency key is committed, so that this one adds no rows.
+        is_repeat: bool,
+    },
 }
 
 impl PendingOutput {
@@ -317,7 +329,7 @@ impl PendingOutput {
         match self {
             Self::Delivered => Ok(()),
             Self::File(out) => out.commit(),
-            Self::Staged(staged, review) => {
+            Self::Staged { commit: staged, review, .. } => {
                 session.signals.await_outcome();
                 let commit = move || {
                     let unfinished = staged.commit_with_advisory()?;

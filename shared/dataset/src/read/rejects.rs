@@ -84,7 +84,9 @@ impl LocalTable {
                 (next, found) = (shard.end - output.rows_left, found + output.failed);
             }
             if found != rows_failed {
-                return Err(internal(format_args!("{rows_failed} did, and now {found} do; has the table changed?")));
+                return Err(internal(format_args!(
+                    "the job had {rows_failed} failed rows, but the table now has {found}; has it changed?"
+                )));
             }
         }
         out.flush().map_err(internal)?;
