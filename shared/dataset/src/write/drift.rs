@@ -19,6 +19,9 @@ use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{ColumnType, JobSpec, RowFormat, Spelling, TableFormat};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The number of differing columns that a warning describes.
+const DIFFERENCES_MAX: usize = 4;
+
 /// The columns that a run's files store.
 struct FileSchema {
     /// The Arrow type of each column. It is `None` in text.
@@ -44,7 +47,7 @@ impl FileSchema {
         Self::new(run, manifest, read_categoricals(run, dir))
     }
 
-    /// Describes the first difference from a run in `manifest` that has rows.
+    /// Describes the differences from the latest run in `manifest` that has rows and another schema.
     fn drift(&self, manifest: &Manifest, dir: &DatasetDir) -> Option<String> {
         let mut seen = BTreeSet::new();
         let runs = manifest.runs.iter().rev().filter(|run| run.has_rows() && seen.insert((&run.types, &run.columns)));
@@ -60,7 +63,11 @@ impl FileSchema {
         if self.types.is_empty() || old.types.is_empty() {
             return None;
         }
-        old.types.keys().chain(self.types.keys()).find_map(|name| {
+        let is_new = |name: &&String| !old.types.contains_key(*name);
+        let is_respelled =
+            |name: &String| old.types.keys().any(|own| same_name(own, name) && !self.types.contains_key(own));
+        let added = self.types.keys().filter(|name| is_new(name) && !is_respelled(name));
+        let mut differences = old.types.keys().chain(added).filter_map(|name| {
             let (before, after) = match (old.types.get(name), self.types.get(name)) {
                 (Some(Some(before)), Some(Some(after))) if !are_alike_by_name(before, after) => {
                     (before.clone(), after.clone())
@@ -70,14 +77,20 @@ impl FileSchema {
                     (before != after).then(|| (before.into(), after.into()))?
                 }
                 (Some(_), None) => {
-                    let respelled = self.types.keys().find(|own| same_name(own, name) && !old.types.contains_key(*own));
+                    let respelled = self.types.keys().find(|own| same_name(own, name) && is_new(own));
                     ("present".into(), respelled.map_or("missing".into(), |own| format!("spelled {own:?}")))
                 }
                 (None, _) if self.others.contains(name) => return None,
                 (None, _) => ("missing".into(), "present".into()),
             };
-            Some(format!("the column {name:?} is {before} in {root}, and {after} in the new rows"))
-        })
+            Some((name, before, after))
+        });
+        let (name, before, after) = differences.next()?;
+        let mut text = format!("the column {name:?} is {before} in {root}, and {after} in the new rows");
+        for (name, before, after) in differences.by_ref().take(DIFFERENCES_MAX - 1) {
+            text += &format!("; {name:?} is {before}, and then {after}");
+        }
+        Some(if differences.next().is_some() { text + "; more columns differ" } else { text })
     }
 
     fn encoding(&self, column: &str) -> Option<&'static str> {

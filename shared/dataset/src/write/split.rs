@@ -158,7 +158,8 @@ impl Splitter {
                 if held.partitions.len() > PARTITIONS_MAX {
                     return Err(io::Error::other(format!(
                         "--partition-by: the rows have more than {PARTITIONS_MAX} partitions; choose columns with fewer \
-                         values, or write them in several jobs with --where and --overwrite-partitions"
+                         values, lower --file-rows if the rows are ordered by partition, or write them in several jobs with \
+                         --where and --overwrite-partitions"
                     )));
                 }
             }
