@@ -14,6 +14,7 @@
     python3 benches/tpch lookups     six jobs on the orders with a lookup
     python3 benches/tpch dialects    one job on CSV with NA for nulls, without a header, and compressed
     python3 benches/tpch wide        five jobs on wide decimals, unsigned ints and INT96 timestamps
+    python3 benches/tpch layouts     six jobs on the orders with nested columns, other encodings, and in 200 files
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
 time includes its start; the peers run in this process. Each time is the best of several turns.
@@ -35,6 +36,7 @@ from pathlib import Path
 import dialects
 import jobs
 import keys
+import layouts
 import lookups
 import pyarrow.parquet as pq
 import texts
@@ -52,7 +54,7 @@ TOLERANCE = 1e-9
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     suites = ["tpch", "filters", "h2o", "floats", "trips", "files"]
-    suites += ["variations", "texts", "keys", "windows", "lookups", "dialects", "wide"]
+    suites += ["variations", "texts", "keys", "windows", "lookups", "dialects", "wide", "layouts"]
     parser.add_argument("suite", choices=suites)
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
@@ -118,6 +120,9 @@ def suite() -> list[jobs.Job]:
     elif args.suite == "wide":
         orders = order_tables() / "duckdb.parquet"
         every = wide.wide(generated("wide", lambda data: wide.write_table(data, orders)), polars)
+    elif args.suite == "layouts":
+        orders = order_tables() / "duckdb.parquet"
+        every = layouts.layouts(generated("order-layouts", lambda data: layouts.write_tables(data, orders)), polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():
