@@ -15,13 +15,15 @@ use quipu_kernel::memory::KeptMemory;
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-/// Maximum number of cached pages or record batches: enough for one page per column for a few concurrent shards.
-const PARTS_KEPT_MAX: usize = 64;
-/// Maximum number of column chunks whose page headers are cached: those of one row group of a wide table.
-const CHUNKS_KEPT_MAX: usize = 256;
+/// The cache holds this many entries for each column that is read: a dictionary, and a page for each of a few
+/// concurrent shards. The same number of its chunks have their page headers cached.
+const ENTRIES_PER_COLUMN: usize = 4;
+/// The capacities for a table with few columns: pages or record batches, and chunks.
+const PARTS_KEPT_MIN: usize = 64;
+const CHUNKS_KEPT_MIN: usize = 256;
 /// Maximum number of pages whose record counts are cached, which then take a few megabytes.
 const RECORDS_KEPT_MAX: usize = 1 << 16;
 
@@ -49,6 +51,8 @@ pub struct KeptPages {
     /// The reads in progress that other shards wait for, by the page's offset.
     pending: Mutex<Vec<(u64, Weak<OnceLock<()>>)>>,
     is_reversed: AtomicBool,
+    /// The greatest number of Parquet leaf columns that a scan has read.
+    columns: AtomicUsize,
     progress: Mutex<ScanProgress>,
 }
 
@@ -128,6 +132,16 @@ impl KeptPages {
         ActiveScan { kept: Arc::clone(self), rows, is_finished: false }
     }
 
+    /// Raises the capacity to what scans of this many Parquet leaf columns need. With less, each shard would evict the
+    /// pages that the next one needs.
+    pub fn fit_columns(&self, columns: usize) {
+        self.columns.fetch_max(columns, Ordering::Relaxed);
+    }
+
+    fn capacity(&self, least: usize) -> usize {
+        least.max(ENTRIES_PER_COLUMN * self.columns.load(Ordering::Relaxed))
+    }
+
     fn drop_passed(&self, progress: &ScanProgress) {
         self.parts.lock().retain(|entry| progress.needs(&entry.rows));
     }
@@ -159,6 +173,12 @@ impl KeptPages {
         result.unwrap_or_else(read)
     }
 
+    /// Returns whether [`Self::after_first_reader`] would probably wait.
+    pub fn is_being_read(&self, offset: u64) -> bool {
+        let is_running = |read: Arc<OnceLock<()>>| read.get().is_none();
+        self.pending.lock().iter().any(|(own, read)| *own == offset && read.upgrade().is_some_and(is_running))
+    }
+
     fn pending_read(&self, offset: u64) -> Arc<OnceLock<()>> {
         let mut pending = self.pending.lock();
         pending.retain(|(_, read)| read.strong_count() > 0);
@@ -185,7 +205,7 @@ impl KeptPages {
     pub(super) fn keep_headers(&self, chunk: ChunkFacts, headers: ChunkHeaders) {
         let mut kept = self.headers.lock();
         kept.push_back((chunk, Arc::new(headers)));
-        if kept.len() > CHUNKS_KEPT_MAX {
+        if kept.len() > self.capacity(CHUNKS_KEPT_MIN) {
             kept.pop_front();
         }
     }
@@ -232,7 +252,7 @@ impl KeptPages {
         let mut parts = self.parts.lock();
         parts.retain(|entry| entry.offset != offset);
         parts.push_back(KeptPart { offset, part, rows, rows_left, derived: None });
-        if parts.len() > PARTS_KEPT_MAX {
+        if parts.len() > self.capacity(PARTS_KEPT_MIN) {
             parts.pop_front();
         }
     }

@@ -39,6 +39,8 @@ const KEPT_DICTIONARY_BYTES_MIN: u32 = 2 * 1024 * 1024;
 /// Pages between this size and `KEPT_BYTES_MIN` are cached only if they cross a shard's boundary, and only until they
 /// are used.
 const SPLIT_BYTES_MIN: u32 = 128 * 1024;
+/// The same lower limit for a page that spans several shards, as it does in a wide table, whose shards are short.
+const SPANNING_BYTES_MIN: u32 = 16 * 1024;
 /// A shard waits for another that is decompressing a shared page of at least this size, which takes about a millisecond.
 const AWAITED_BYTES_MIN: u64 = 1024 * 1024;
 /// A column chunk of a local file is read at once if it has at most this size. Otherwise each page takes two reads.
@@ -131,6 +133,8 @@ pub struct CheckedPages {
     large_pages: Vec<(u64, Range<u64>)>,
     /// The pages that also serve another shard: each one's offset, this shard's rows in it, and the other rows.
     split: Vec<(u64, u64, u64)>,
+    /// The number of rows that the shard reads from the start of the row group on, if it is known.
+    shard_rows: Option<u64>,
     /// Whether so few rows are selected that another shard will hardly need the `split` pages.
     pub(super) is_sparse: bool,
     /// The column's maximum repetition level and maximum definition level.
@@ -188,6 +192,7 @@ impl CheckedPages {
             shared_rows,
             large_pages,
             split: Vec::new(),
+            shard_rows: None,
             is_sparse: false,
             levels,
             value_bytes,
@@ -218,10 +223,12 @@ impl CheckedPages {
     pub fn for_rows(mut self, rows: &Range<u64>) -> Self {
         let total: u64 = self.ahead.iter().filter(|page| page.is_data).map(|page| u64::from(page.values)).sum();
         let mut start = 0;
+        self.shard_rows = Some(rows.end - rows.start);
         for page in &self.ahead {
             let end = if page.is_data { start + u64::from(page.values) } else { total };
             let own = end.min(rows.end).saturating_sub(start.max(rows.start));
-            if (1..end - start).contains(&own) && page.uncompressed >= SPLIT_BYTES_MIN {
+            let bytes_min = if self.spans_shards(end - start) { SPANNING_BYTES_MIN } else { SPLIT_BYTES_MIN };
+            if (1..end - start).contains(&own) && page.uncompressed >= bytes_min {
                 self.split.push((page.offset, own, end - start - own));
             }
             if !page.is_data && page.uncompressed >= KEPT_DICTIONARY_BYTES_MIN && own < page.values.into() {
@@ -230,6 +237,11 @@ impl CheckedPages {
             start = if page.is_data { end } else { start };
         }
         self
+    }
+
+    /// Returns whether a page of this many rows serves at least two whole shards.
+    fn spans_shards(&self, rows: u64) -> bool {
+        self.shard_rows.is_some_and(|own| rows / 2 >= own.max(1))
     }
 
     /// Declares that the decoder skips the first `rows` of the chunk, so that their pages do not stay charged. Pages
@@ -363,10 +375,11 @@ impl CheckedPages {
         let split = self.split.iter().find(|(offset, ..)| *offset == facts.offset);
         let (_, own_rows, other_rows) = split.copied().unwrap_or_default();
         let bytes = u64::from(facts.uncompressed);
-        // A small uncompressed page is as fast to read again, and one that is not from a file may keep the whole input
+        // A small uncompressed page is as fast to read a second time, and one that is not from a file may keep the whole input
         // of a shard in memory.
         let is_large = bytes >= KEPT_BYTES_MIN || (!facts.is_data && self.has_large_dictionary);
-        let is_worth_keeping = u64::from(facts.size) < bytes || (is_large && self.file().is_some());
+        let is_worth_keeping = u64::from(facts.size) < bytes
+            || ((is_large || self.spans_shards(own_rows + other_rows)) && self.file().is_some());
         let other_rows = if self.is_sparse { 0 } else { other_rows };
         let rows_left = if is_large { u64::MAX } else { other_rows };
         let kept_rows = if rows_left > 0 && is_worth_keeping { self.rows_served_by(facts) } else { None };
