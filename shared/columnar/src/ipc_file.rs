@@ -197,12 +197,25 @@ impl IpcRows {
             return guarded(FORMAT, || batch.project(&self.columns));
         }
         let block = file.batches.get(number).ok_or_else(|| bad("there is no such record batch"))?;
-        let offset = block.offset().cast_unsigned();
-        let read = || self.cached(offset).map_or_else(|| self.decode(number, block), Ok);
-        // Concurrent shards wait for the first, because a batch may be most of the file.
-        let (batch, charge) = self.cached(offset).map_or_else(|| self.kept.after_first_reader(offset, read), Ok)?;
+        // If each shard waited for its predecessor's last batch before it decoded its own, one would run at a time.
+        if self.kept.is_being_read(block.offset().cast_unsigned())
+            && let Some(next) = file.batches.get(number + 1)
+            && file.starts[number + 1] < self.rows.end
+        {
+            // The batch stays in the cache. An error recurs when its rows are read.
+            let _ = self.shared(number + 1, next);
+        }
+        let (batch, charge) = self.shared(number, block)?;
         self.batch_charges.push(charge);
         Ok(batch)
+    }
+
+    /// Returns a record batch from the cache, or else decodes it. Concurrent shards wait for the first, because a batch may
+    /// be most of the file.
+    fn shared(&self, number: usize, block: &Block) -> Result<(RecordBatch, Arc<Charge>), TableError> {
+        let offset = block.offset().cast_unsigned();
+        let read = || self.cached(offset).map_or_else(|| self.decode(number, block), Ok);
+        self.cached(offset).map_or_else(|| self.kept.after_first_reader(offset, read), Ok)
     }
 
     fn cached(&self, offset: u64) -> Option<(RecordBatch, Arc<Charge>)> {

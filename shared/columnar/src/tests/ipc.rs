@@ -169,6 +169,27 @@ fn cached_batch_serves_only_the_same_columns() {
 }
 
 #[test]
+fn reader_decodes_its_next_batch_while_it_waits_for_one() {
+    let file = stored(&[batch(&[ints(0, 9)]), batch(&[ints(9, 9)])]);
+    let (probe, worker) = (Worker::new(u64::MAX), Worker::new(u64::MAX));
+    let _other_shard = probe.1.begin_scan(0..18);
+    probe.read(&file, &[0]).unwrap();
+    let offsets = Vec::from_iter((0..file.bytes()).filter(|offset| probe.1.get(*offset).is_some()));
+    std::thread::scope(|scope| {
+        let reader = worker.1.after_first_reader(offsets[0], || {
+            let reader = scope.spawn(|| worker.read(&file, &[0]));
+            let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+            while worker.1.get(offsets[1]).is_none() {
+                assert!(std::time::Instant::now() < deadline, "the reader only waited");
+                std::thread::yield_now();
+            }
+            reader
+        });
+        assert_eq!(reader.join().unwrap().unwrap(), [ints(0, 18)]);
+    });
+}
+
+#[test]
 fn projection_skips_every_layout() {
     let values = ints(0, 300);
     let union = |offsets| -> ArrayRef {
