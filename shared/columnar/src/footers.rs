@@ -59,6 +59,8 @@ pub(super) struct FooterColumns {
     /// The column types before [`annotated`] and [`with_logical_types`] were applied to them.
     pub(super) plain_types: Schema,
     pub(super) leaves: SchemaDescPtr,
+    /// The top-level column of each leaf, ascending.
+    pub(super) roots: Vec<usize>,
     schema: OnceLock<ColumnarSchema>,
 }
 
@@ -230,7 +232,9 @@ impl FooterColumns {
         let types = annotated(&plain_types, file.schema_descr());
         let types = guarded(FORMAT, || with_logical_types(&types, file.schema_descr(), stored.metadata()))?;
         let types = Arc::new(with_retained_metadata(types, stored.metadata(), FORMAT));
-        Ok(Self { types, plain_types, leaves: file.schema_descr_ptr(), schema: OnceLock::new() })
+        let leaves = file.schema_descr_ptr();
+        let roots = (0..leaves.num_columns()).map(|leaf| leaves.get_column_root_idx(leaf)).collect();
+        Ok(Self { types, plain_types, leaves, roots, schema: OnceLock::new() })
     }
 
     /// Returns the schema that formulas see.

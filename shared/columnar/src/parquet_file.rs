@@ -108,16 +108,20 @@ impl ParquetFile {
 
     /// Returns the index of the first Parquet leaf column within the top-level column `column`.
     pub(super) fn leaf_of(&self, column: usize) -> Option<usize> {
-        let leaves = self.leaves();
-        (0..leaves.num_columns()).find(|leaf| leaves.get_column_root_idx(*leaf) == column)
+        self.leaves_in(column).next()
+    }
+
+    /// Returns the Parquet leaf columns within the top-level column `column`.
+    pub(super) fn leaves_in(&self, column: usize) -> Range<usize> {
+        let roots = &self.footer.columns.roots;
+        roots.partition_point(|root| *root < column)..roots.partition_point(|root| *root <= column)
     }
 
     /// Returns the leaf at a `path` of struct fields, such as `.geo.lat`, within the top-level column `column`.
     pub(super) fn leaf_at(&self, column: usize, path: &str) -> Option<usize> {
         let (leaves, fields) = (self.leaves().columns(), path.split('.').skip(1));
-        let (first, count) = (self.leaf_of(column)?, fields.clone().count());
-        let own = (first..leaves.len()).take_while(|leaf| self.leaves().get_column_root_idx(*leaf) == column);
-        let mut inner = own.map(|leaf| (leaf, &leaves[leaf].path().parts()[1..]));
+        let count = fields.clone().count();
+        let mut inner = self.leaves_in(column).map(|leaf| (leaf, &leaves[leaf].path().parts()[1..]));
         // A name means the first field that has it, even if that is no leaf.
         let (leaf, parts) = inner.find(|(_, parts)| parts.iter().take(count).eq(fields.clone()))?;
         (parts.len() == count).then_some(leaf)

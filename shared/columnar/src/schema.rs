@@ -13,8 +13,8 @@ use std::sync::Arc;
 /// Maximum size of a file's encoded Arrow schema, which is stored in every job spec. Even wide tables with nested
 /// columns stay below this limit.
 const TYPES_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Maximum size of the encoded schema that a thread keeps.
-const KEPT_TYPES_BYTES_MAX: usize = 128 * 1024;
+/// Maximum size of the encoded schema that a thread keeps, which is that of about 10,000 columns.
+const KEPT_TYPES_BYTES_MAX: usize = 1024 * 1024;
 /// The metadata key that marks a field whose types in different files have no common type. The key's value is the error
 /// message for a job that reads the field.
 const CONFLICT: &str = "quipu:conflict";

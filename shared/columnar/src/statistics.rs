@@ -1,6 +1,5 @@
 //! Uses Parquet's statistics to find the row groups and pages in which no row satisfies a predicate.
 
-use super::ColumnOrigin;
 use super::cells::MILLISECONDS_A_DAY;
 use super::guard::guarded;
 use super::parquet_file::ParquetFile;
@@ -21,7 +20,7 @@ const INDEX_BYTES_MAX: u64 = 256 << 10;
 
 /// A condition that rows must satisfy. Other rows are never used.
 pub trait RowPredicate: Debug + Send + Sync {
-    /// Returns the indexes of the table's columns that the condition reads.
+    /// Returns the columns that the condition reads, by their positions in [`wanted`](crate::RowsRequest::wanted).
     fn columns(&self) -> &[usize];
 
     /// Returns whether no row within `bounds`, which has an entry for each of the [`Self::columns`], satisfies the
@@ -40,17 +39,25 @@ pub enum ColumnBounds {
     Between([Scalar; 2]),
 }
 
+/// Where a file has the bounds of a predicate's column.
+pub(super) enum BoundsSource<'f> {
+    /// The value of all rows.
+    Constant(&'f Scalar),
+    /// The statistics of this Parquet leaf, whose values have this type.
+    Leaf(usize, &'f DataType),
+}
+
 /// Returns the ascending ranges of `file` in which no row satisfies all `predicates`. Only the row groups that overlap
 /// `rows` are examined, and their pages unless `whole_groups` is set.
-/// `origin_of` locates a column of the table in the file.
-pub(super) fn excluded_rows<'o>(
-    file: &ParquetFile,
+/// `source_of` locates a column of the predicates in the file.
+pub(super) fn excluded_rows<'f>(
+    file: &'f ParquetFile,
     rows: &Range<u64>,
     whole_groups: bool,
-    predicates: &[Arc<dyn RowPredicate>],
-    origin_of: &dyn Fn(usize) -> Option<&'o ColumnOrigin>,
+    predicates: &'f [Arc<dyn RowPredicate>],
+    source_of: &dyn Fn(usize) -> Option<BoundsSource<'f>>,
 ) -> Vec<Range<u64>> {
-    let tests = Vec::from_iter(predicates.iter().filter_map(|own| FilePredicate::new(&**own, file, origin_of)));
+    let tests = Vec::from_iter(predicates.iter().filter_map(|own| FilePredicate::new(&**own, file, source_of)));
     let mut gaps = Vec::new();
     for group in file.groups_of(rows) {
         if tests.iter().any(|test| test.predicate.excludes(&test.group_bounds(group))) {
@@ -88,19 +95,19 @@ struct FilePredicate<'p> {
 
 impl<'p> FilePredicate<'p> {
     /// Returns `None` if a skipped row, whose stored columns are read as nulls, could satisfy the predicate.
-    fn new<'o>(
+    fn new(
         predicate: &'p dyn RowPredicate,
         file: &'p ParquetFile,
-        origin_of: &dyn Fn(usize) -> Option<&'o ColumnOrigin>,
+        source_of: &dyn Fn(usize) -> Option<BoundsSource<'p>>,
     ) -> Option<Self> {
         let (mut skipped, mut stored) = (Vec::new(), Vec::new());
         for (position, column) in predicate.columns().iter().enumerate() {
-            skipped.push(match origin_of(*column) {
+            skipped.push(match source_of(*column) {
                 None => ColumnBounds::Unknown,
-                Some(ColumnOrigin::Constant(Scalar::Empty)) => ColumnBounds::Null,
-                Some(ColumnOrigin::Constant(value)) => ColumnBounds::Between([value.clone(), value.clone()]),
-                Some(ColumnOrigin::Stored(column)) => {
-                    stored.push((position, file.leaf_of(*column)?, file.types().field(*column).data_type()));
+                Some(BoundsSource::Constant(Scalar::Empty)) => ColumnBounds::Null,
+                Some(BoundsSource::Constant(value)) => ColumnBounds::Between([value.clone(), value.clone()]),
+                Some(BoundsSource::Leaf(leaf, ty)) => {
+                    stored.push((position, leaf, ty));
                     ColumnBounds::Null
                 }
             });

@@ -21,7 +21,7 @@ pub(super) struct PushedFormula {
     value: IntervalFormula,
     /// True where the formula is null.
     nulls: Option<IntervalFormula>,
-    /// The source of each of the formula's columns. Inputs are identified by their index in the table.
+    /// The source of each of the formula's columns. Inputs are identified by their index in a block.
     sources: Vec<ValueSource>,
 }
 

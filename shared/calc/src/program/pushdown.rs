@@ -63,8 +63,9 @@ impl JobProgram {
         }
         // Ignore a column's statistics if a binding replaces its nulls, because the replacement may lie outside them.
         let has_statistics = |column: usize| {
-            let (name, ty) = &self.variables[column];
-            schema.columns.get(column).is_some_and(|own| own.ty == *ty)
+            let (name, ty) = &self.columns[column];
+            // A variable beyond the table's columns is a value inside a nested one.
+            schema.columns.get(self.wanted[column]).is_none_or(|own| own.ty == *ty)
                 && self.spec.bindings.iter().all(|(bound, _)| bound != name)
         };
         let condition = formulas.condition.as_ref()?;
@@ -81,13 +82,9 @@ impl JobProgram {
     }
 
     fn pushed(&self, typed: TypedFormula, reads: &PlanReads) -> Arc<PushedFormula> {
-        let in_table = |source: &ValueSource| match *source {
-            ValueSource::Input(slot) => ValueSource::Input(self.wanted[slot]),
-            ValueSource::Formula(_) => *source,
-        };
         let sources = match reads {
-            PlanReads::Block => self.wanted.iter().copied().map(ValueSource::Input).collect(),
-            PlanReads::Chosen(reads) => reads.iter().map(in_table).collect(),
+            PlanReads::Block => (0..self.columns.len()).map(ValueSource::Input).collect(),
+            PlanReads::Chosen(reads) => reads.to_vec(),
         };
         PushedFormula::new(typed, sources, &self.limits)
     }

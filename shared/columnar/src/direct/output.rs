@@ -33,11 +33,13 @@ pub(crate) struct OutputColumn {
     nulls: Vec<bool>,
     /// The most recent dictionary of strings, and its entries as an array.
     dictionary: Option<(Arc<TextList>, StringViewArray)>,
+    /// Whether the three fields above keep their memory between reads.
+    keeps_buffers: bool,
 }
 
 impl OutputColumn {
     /// Wraps a column's page reader. Returns `None` if its strings are too long to be copied.
-    pub(crate) fn new(mut pages: DirectColumn) -> Option<Self> {
+    pub(crate) fn new(mut pages: DirectColumn, keeps_buffers: bool) -> Option<Self> {
         if pages.storage == Storage::Text && !has_short_rows(&pages.file, pages.groups.clone(), pages.leaf) {
             return None;
         }
@@ -46,7 +48,7 @@ impl OutputColumn {
         if pages.storage == Storage::Float {
             pages.storage = Storage::Int32;
         }
-        Some(Self { pages, values: Column::Int(Vec::new()), nulls: Vec::new(), dictionary: None })
+        Some(Self { pages, values: Column::Int(Vec::new()), nulls: Vec::new(), dictionary: None, keeps_buffers })
     }
 
     /// Returns the cells of `rows`, or only the cells at `offsets` within `rows`. Successive calls must request
@@ -70,7 +72,7 @@ impl OutputColumn {
         // A dictionary that the page decoder has dropped is no longer charged.
         self.dictionary.take_if(|(known, _)| Arc::strong_count(known) == 1);
         let has_nulls = out.spread();
-        match (&self.values, wanted) {
+        let array = match (&self.values, wanted) {
             (Column::String(Texts::Plain(list)), Some(DataType::Utf8))
                 if i32::try_from(list.parts().0.len()).is_ok() =>
             {
@@ -83,7 +85,11 @@ impl OutputColumn {
                 let nulls = has_nulls.then(|| NullBuffer::new(!&packed(&self.nulls)));
                 self.array(rows, nulls).map_err(|error| invalid(TableFormat::Parquet, error))
             }
+        };
+        if !self.keeps_buffers {
+            (self.values, self.nulls, self.dictionary) = (Column::Int(Vec::new()), Vec::new(), None);
         }
+        array
     }
 
     /// Returns the minimum and the maximum of each row group that overlaps `rows`, if the column has the type `ty`,
@@ -110,7 +116,8 @@ impl OutputColumn {
         let values = match &mut self.values {
             Column::Boolean(flags) => return Ok(Arc::new(BooleanArray::new(packed(flags), nulls))),
             Column::String(texts) => {
-                let is_sparse = is_sparse(&self.pages, rows, texts) && texts.longest() <= ROW_TEXT_BYTES_MAX as usize;
+                let is_sparse = is_sparse(&self.pages, self.keeps_buffers, rows, texts)
+                    && texts.longest() <= ROW_TEXT_BYTES_MAX as usize;
                 let (Texts::Coded { dictionary, codes }, false) = (&mut *texts, is_sparse) else {
                     let bytes = match &*texts {
                         Texts::Plain(list) => list.parts().0.len(),
@@ -154,9 +161,11 @@ fn primitive_array(
 
 /// Returns whether copying `texts`, the strings selected from `rows`, costs less than converting their dictionary. It
 /// assumes that the rest of the row group is selected at the same rate, and that a row costs as much as two entries.
-fn is_sparse(pages: &DirectColumn, rows: &Range<u64>, texts: &Texts) -> bool {
+/// Unless the converted dictionary `is_kept`, it serves only these rows.
+fn is_sparse(pages: &DirectColumn, is_kept: bool, rows: &Range<u64>, texts: &Texts) -> bool {
     match (texts, &pages.chunk) {
         _ if texts.len() < SHARING_ROWS_MIN => true,
+        (Texts::Coded { dictionary, .. }, _) if !is_kept => texts.len() < dictionary.len(),
         (Texts::Coded { dictionary, .. }, Some((group, _))) => {
             let group = pages.file.rows_of_group(*group);
             let selected = (group.end - group.start).saturating_mul(texts.len() as u64) / (rows.end - rows.start);

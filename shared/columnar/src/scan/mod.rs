@@ -129,7 +129,7 @@ impl FileScan {
         self.arrays.clear();
         self.copies.shrink_to(0);
         if start == self.decoded_rows.end {
-            self.decode(plan, start..self.end.min(start + len as u64))?;
+            self.decode(plan, start..self.end.min(start + self.sources.rows_at_once.min(len as u64)))?;
         }
         let offset = (start - self.decoded_rows.start) as usize;
         let mut len = (self.decoded_rows.end - start) as usize;

@@ -26,14 +26,19 @@ pub(crate) struct ScanPlan {
 }
 
 pub(crate) struct PlannedColumn {
-    /// The column's index in the table.
-    pub(super) index: usize,
     /// The column's Arrow type in the table. A file of a dataset may store a narrower one.
     pub(crate) field: FieldRef,
     /// The type that formulas see.
     pub(super) ty: ColumnType,
     /// Whether the caller needs the column as an Arrow array.
     pub(crate) is_output: bool,
+}
+
+impl PlannedColumn {
+    /// Returns the path of an input within this column, which is empty for a flat one, and the type that formulas see.
+    pub(super) fn path_and_type<'i>(&self, input: &'i TableColumn) -> (&'i str, ColumnType) {
+        if self.field.data_type().is_nested() { (&input.name, input.ty) } else { ("", self.ty) }
+    }
 }
 
 impl ScanPlan {
@@ -50,7 +55,6 @@ impl ScanPlan {
         let slot_of = |index: &usize| indexes.partition_point(|other| other < index);
         let has_outputs = request.decode != Decode::Wanted;
         let column = |index: &usize| PlannedColumn {
-            index: *index,
             field: Arc::clone(&types.fields()[*index]),
             ty: schema.columns[*index].ty,
             is_output: has_outputs && request.kept.is_none(),

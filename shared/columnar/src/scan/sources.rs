@@ -8,19 +8,21 @@ use crate::direct::{DirectColumn, OutputColumn, has_short_rows};
 use crate::nested::type_at;
 use crate::parquet_file::ParquetFile;
 use crate::parquet_rows::batch_rows_of;
-use crate::statistics::excluded_rows;
-use crate::{ColumnOrigin, FileSlice, default_type};
+use crate::statistics::{BoundsSource, excluded_rows};
+use crate::{ColumnOrigin, FileSlice, default_type, part_of_block};
 use arrow_schema::{DataType, SchemaRef, TimeUnit};
-use quipu_pages::PageCharges;
+use quipu_pages::{PageCharges, value_bytes};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::{ColumnType, Scalar};
 use quipu_table_base::TableError;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Maximum number of columns for which the page decoder builds arrays, because its buffers are not charged to the
-/// memory budget.
-const ARRAY_COLUMNS_MAX: usize = 128;
+/// In a scan of more columns than this, the page decoder keeps no buffers between blocks, because they are not charged to
+/// the memory budget.
+const BUFFERED_COLUMNS_MAX: usize = 128;
+/// Such a scan decodes about this much at once, if its blocks may be split.
+const WIDE_BLOCK_BYTES_MAX: u64 = 32 << 20;
 
 /// The source of a column's Arrow arrays.
 pub(super) enum ArraySource {
@@ -53,6 +55,8 @@ pub(super) struct ColumnSources {
     pub(super) deferred: Vec<DeferredRows>,
     /// The ascending ranges of rows that cannot satisfy the plan's predicates.
     pub(super) gaps: Arc<[Range<u64>]>,
+    /// The most rows that are decoded together.
+    pub(super) rows_at_once: u64,
 }
 
 impl ColumnSources {
@@ -65,6 +69,7 @@ impl ColumnSources {
         may_defer: bool,
     ) -> Result<Self, TableError> {
         let gaps = gaps(plan, slice);
+        slice.kept.fit_columns(leaves(slice).count());
         let charges = PageCharges::new(Arc::clone(&plan.memory), Arc::clone(&slice.kept), BLOCK_ROWS);
         let defers_outputs = may_defer && plan.decode.is_deferred();
         let mut latest = vec![None; plan.columns.len()];
@@ -90,8 +95,7 @@ impl ColumnSources {
         let mut inputs = Vec::new();
         for (slot, variable) in &plan.inputs {
             let column = &plan.columns[*slot];
-            let is_field = column.field.data_type().is_nested();
-            let (path, ty) = if is_field { (&*variable.name, variable.ty) } else { ("", column.ty) };
+            let (path, ty) = column.path_and_type(variable);
             let input = match slice.origins[*slot] {
                 ColumnOrigin::Stored(stored)
                     if may_defer
@@ -111,6 +115,12 @@ impl ColumnSources {
         if gaps.is_empty() {
             DirectColumn::read_together(inputs.iter_mut().flatten(), !plan.predicates.is_empty());
         }
+        let keeps_buffers = plan.columns.len() <= BUFFERED_COLUMNS_MAX;
+        let rows_at_once = if keeps_buffers || plan.whole_blocks {
+            BLOCK_ROWS
+        } else {
+            part_of_block(WIDE_BLOCK_BYTES_MAX / row_bytes(slice))
+        };
         let (mut left, mut later) = (Vec::new(), Vec::new());
         let source = |(slot, needs_all_rows): (usize, bool)| {
             let column = &plan.columns[slot];
@@ -126,8 +136,7 @@ impl ColumnSources {
             {
                 return ArraySource::Coded(coded);
             }
-            let pages = if plan.columns.len() <= ARRAY_COLUMNS_MAX { pages(slot, stored, "") } else { None };
-            match pages.and_then(OutputColumn::new).map(Box::new) {
+            match pages(slot, stored, "").and_then(|pages| OutputColumn::new(pages, keeps_buffers)).map(Box::new) {
                 Some(pages) if needs_all_rows => ArraySource::Pages(pages),
                 Some(pages) => ArraySource::Deferred(pages),
                 None if !needs_all_rows && (plan.whole_blocks || needs_no_split(slice, (types, stored), column)) => {
@@ -157,7 +166,7 @@ impl ColumnSources {
         left.sort_unstable();
         let arrow =
             if left.is_empty() { None } else { Some((ArrowRows::new(plan, slice, (types, &left), &gaps)?, left)) };
-        Ok(Self { arrays, inputs, arrow, deferred, gaps })
+        Ok(Self { arrays, inputs, arrow, deferred, gaps, rows_at_once })
     }
 
     /// Gives a slot a reader of its own, so that reading all its rows does not decode other deferred columns.
@@ -186,33 +195,55 @@ impl ColumnSources {
     }
 }
 
+/// Returns the Parquet leaf columns that a slice reads, each with its file.
+fn leaves(slice: &FileSlice) -> impl Iterator<Item = (&ParquetFile, usize)> {
+    let own = slice.origins.iter().filter_map(|origin| match (origin, slice.file.parquet()) {
+        (ColumnOrigin::Stored(stored), Some(file)) => Some((&**file, *stored)),
+        _ => None,
+    });
+    own.flat_map(|(file, stored)| file.leaves_in(stored).map(move |leaf| (file, leaf)))
+}
+
+/// Estimates the size of a row as arrays. All row groups count, so that it does not depend on where a shard begins.
+fn row_bytes(slice: &FileSlice) -> u64 {
+    let cell_bytes = |(file, leaf): (&ParquetFile, usize)| {
+        let stored = |group| {
+            let rows = file.rows_of_group(group);
+            file.chunk(group, leaf).uncompressed.cast_unsigned() / (rows.end - rows.start).max(1)
+        };
+        file.groups_of(&(0..file.rows())).map(stored).fold(value_bytes(&file.leaves().columns()[leaf]), u64::max)
+    };
+    leaves(slice).map(cell_bytes).fold(0, u64::saturating_add).max(1)
+}
+
 /// Returns whether a block of the file's column `stored` is small enough without being split by the sizes of its arrays.
 /// A conversion to the table's type would copy the strings that a dictionary repeats.
 fn needs_no_split(slice: &FileSlice, (types, stored): (&SchemaRef, usize), column: &PlannedColumn) -> bool {
     let is_short = |file: &Arc<ParquetFile>| {
-        file.leaves_of(Some(&[stored])).into_iter().all(|leaf| has_short_rows(file, file.groups_of(&slice.rows), leaf))
+        file.leaves_in(stored).all(|leaf| has_short_rows(file, file.groups_of(&slice.rows), leaf))
     };
     types.field(stored).data_type() == column.field.data_type() && slice.file.parquet().is_some_and(is_short)
 }
 
 fn gaps(plan: &ScanPlan, slice: &FileSlice) -> Arc<[Range<u64>]> {
     let Some(file) = slice.file.parquet() else { return Arc::default() };
-    let is_nested = |column: &PlannedColumn| column.field.data_type().is_nested();
-    // Statistics describe a column only if formulas read it in the file's own type.
-    let origin_of = |index: usize| {
-        let slot = plan.columns.binary_search_by_key(&index, |column| column.index).ok()?;
-        Some(&slice.origins[slot]).filter(|origin| match origin {
-            _ if is_nested(&plan.columns[slot]) => false,
-            ColumnOrigin::Stored(stored) => {
-                let column = &plan.columns[slot];
-                keeps_values(file.types().field(*stored).data_type(), column.field.data_type(), column.ty)
-            }
-            ColumnOrigin::Constant(_) => true,
-        })
+    let source_of = |input: usize| {
+        let (slot, variable) = plan.inputs.get(input)?;
+        let column = &plan.columns[*slot];
+        let stored = match &slice.origins[*slot] {
+            ColumnOrigin::Constant(value) => return Some(BoundsSource::Constant(value)),
+            ColumnOrigin::Stored(stored) => *stored,
+        };
+        let (path, ty) = column.path_and_type(variable);
+        let (own, leaf) = (type_at(file.types().field(stored), path)?, file.leaf_at(stored, path)?);
+        // Statistics describe a variable only if it has one value in each row, and formulas read it in the file's own type.
+        let is_described =
+            file.leaves().columns()[leaf].max_rep_level() == 0 && keeps_values(own, type_at(&column.field, path)?, ty);
+        is_described.then_some(BoundsSource::Leaf(leaf, own))
     };
     // The Arrow reader cannot skip the pages of a nested column.
-    let whole_groups = plan.columns.iter().any(is_nested);
-    excluded_rows(file, &slice.rows, whole_groups, &plan.predicates, &origin_of).into()
+    let whole_groups = plan.columns.iter().any(|column| column.field.data_type().is_nested());
+    excluded_rows(file, &slice.rows, whole_groups, &plan.predicates, &source_of).into()
 }
 
 /// Returns whether formulas see the same values of the type `ty` in a column of the type `stored` as after its conversion

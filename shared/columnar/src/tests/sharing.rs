@@ -116,6 +116,48 @@ fn scattered_shards(properties: parquet::file::properties::WriterPropertiesBuild
 }
 
 #[test]
+fn shards_of_a_wide_table_read_each_page_once() {
+    const COLUMNS: i64 = 300;
+    const BLOCKS: u64 = 5;
+    let column = |index: i64| {
+        let values = Int64Array::from_iter_values((0..(BLOCKS * BLOCK_ROWS) as i64).map(|row| row * index));
+        (format!("c{index}"), Arc::new(values) as ArrayRef)
+    };
+    let table = RecordBatch::try_from_iter((1..=COLUMNS).map(column)).unwrap();
+    let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).set_dictionary_enabled(false);
+    let bytes = written(&table, properties.set_data_page_row_count_limit(usize::MAX).build());
+    let (schema, source) = (schema(&bytes), Arc::new(RecordingFile(bytes, Mutex::default())));
+    let file = ColumnarFile::open(TableFormat::Parquet, Source::Ranges(source.clone())).unwrap();
+    let (memory, kept) = (RunMemory::new(ByteBudget::new("none", u64::MAX)), Arc::default());
+    source.1.lock().clear();
+    for (first, whole_blocks) in (0..BLOCKS).map(|block| (block * BLOCK_ROWS, block % 2 == 0)) {
+        let (rows, decode) = (first..first + BLOCK_ROWS, Decode::All);
+        let request = RowsRequest { wanted: &[], decode, kept: None, whole_blocks, rows, predicates: &[] };
+        let batch = file.read(&schema, request, &memory, &kept).unwrap().next_block(&mut Block::default()).unwrap();
+        assert!(batch.unwrap().columns() == table.slice(first as usize, BLOCK_ROWS as usize).columns());
+    }
+    assert_eq!(source.1.lock().len(), COLUMNS as usize);
+    assert_eq!(memory.budget().used(), 0);
+}
+
+#[test]
+fn very_wide_table_is_decoded_in_parts_of_blocks() {
+    let column = |index: i64| {
+        (format!("c{index}"), Arc::new(Int64Array::from_iter_values((0..5_000).map(|row| row % index))) as ArrayRef)
+    };
+    let table = RecordBatch::try_from_iter((1..=1_100).map(column)).unwrap();
+    let bytes = written(&table, WriterProperties::builder().set_dictionary_enabled(false).build());
+    let file = ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes.clone())).unwrap();
+    let (memory, mut block) = (RunMemory::new(ByteBudget::new("memory", 80 << 20)), Block::default());
+    let (rows, decode) = (0..5_000, Decode::All);
+    let request = RowsRequest { wanted: &[], decode, kept: None, whole_blocks: false, rows, predicates: &[] };
+    let mut reader = file.read(&schema(&bytes), request, &memory, &Arc::default()).unwrap();
+    for (first, len) in [(0, 2_048), (2_048, 2_048), (4_096, 904)] {
+        assert!(reader.next_block(&mut block).unwrap().unwrap().columns() == table.slice(first, len).columns());
+    }
+}
+
+#[test]
 fn shards_share_a_large_dictionary() {
     let properties = WriterProperties::builder().set_dictionary_page_size_limit(1 << 30);
     let pages = scattered_shards(properties.set_data_page_row_count_limit(1_024));
