@@ -45,11 +45,12 @@ impl ChunkWriter {
 
     /// Creates a writer for arrays of type `ty`. Returns `None` for a type that only the `parquet` crate writes.
     pub fn new(leaf: &ColumnDescPtr, ty: &DataType) -> Option<Self> {
-        use DataType::{Date32, Decimal128, Float64, Int32, Int64, Timestamp};
+        use DataType::{Date32, Decimal128, Float32, Float64, Int8, Int16, Int32, Int64, Timestamp};
         let encoder = match (ty, leaf.physical_type()) {
-            (Int32 | Date32 | Decimal128(..), Type::INT32) => NumberEncoder::<i32>::boxed(),
+            (Int8 | Int16 | Int32 | Date32 | Decimal128(..), Type::INT32) => NumberEncoder::<i32>::boxed(),
             (Int64 | Timestamp(..) | Decimal128(..), Type::INT64) => NumberEncoder::<i64>::boxed(),
             (Decimal128(..), Type::FIXED_LEN_BYTE_ARRAY) if leaf.type_length() == 16 => NumberEncoder::<i128>::boxed(),
+            (Float32, Type::FLOAT) => NumberEncoder::<f32>::boxed(),
             (Float64, Type::DOUBLE) => NumberEncoder::<f64>::boxed(),
             _ if ty.is_string() && leaf.logical_type_ref() == Some(&LogicalType::String) => {
                 Box::<TextEncoder>::default()

@@ -1,14 +1,16 @@
 //! Encodes ints, floats, times and decimals.
 
 use super::values::{EncodedValues, ValueEncoder, add_entry};
-use arrow_array::Array;
 use arrow_array::cast::AsArray;
-use arrow_array::types::Decimal128Type;
+use arrow_array::types::{Decimal128Type, Int8Type, Int16Type};
+use arrow_array::{Array, ArrowPrimitiveType};
+use arrow_schema::DataType;
 use bytemuck::Pod;
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use parquet::file::metadata::ColumnChunkMetaDataBuilder;
 use parquet::file::statistics::{Statistics, ValueStatistics};
+use std::borrow::Cow;
 use std::hash::{BuildHasher, Hash};
 use std::ops::Range;
 
@@ -23,8 +25,8 @@ pub(super) trait StoredNumber: Pod + Send {
         false
     }
 
-    /// Converts the units of a decimal whose precision fits this type.
-    fn from_units(units: i128) -> Self;
+    /// Converts a narrower int, or the units of a decimal whose precision fits this type.
+    fn from_int(int: i128) -> Self;
 
     /// Converts the value to the byte order of Parquet, or back.
     fn stored(self) -> Self;
@@ -46,8 +48,8 @@ macro_rules! stored_int {
                 self
             }
 
-            fn from_units(units: i128) -> Self {
-                units as Self
+            fn from_int(int: i128) -> Self {
+                int as Self
             }
 
             fn stored(self) -> Self {
@@ -65,35 +67,39 @@ stored_int!(i32, to_le, Int32, |int| int);
 stored_int!(i64, to_le, Int64, |int| int);
 stored_int!(i128, to_be, FixedLenByteArray, |int| int.to_be_bytes().to_vec().into());
 
-/// Maps the bits of a float to an int in the IEEE 754 total order, and back.
-fn total_order(bits: i64) -> i64 {
-    bits ^ ((bits >> 63) & i64::MAX)
+macro_rules! stored_float {
+    ($float:ty, $key:ty, $variant:ident) => {
+        impl StoredNumber for $float {
+            type Key = $key;
+
+            /// Maps the bits to an int in the IEEE 754 total order. The mapping is its own inverse.
+            fn key(self) -> $key {
+                let bits = self.to_bits().cast_signed();
+                bits ^ ((bits >> (<$key>::BITS - 1)) & <$key>::MAX)
+            }
+
+            fn is_nan(self) -> bool {
+                self.is_nan()
+            }
+
+            fn from_int(_: i128) -> Self {
+                unreachable!("ints and decimals are not stored as floats")
+            }
+
+            fn stored(self) -> Self {
+                Self::from_bits(self.to_bits().to_le())
+            }
+
+            fn statistics(bounds: Option<[$key; 2]>, nulls: u64, nans: u64) -> Statistics {
+                let float = |key: $key| Self::from_bits(Self::from_bits(key.cast_unsigned()).key().cast_unsigned());
+                Statistics::$variant(value_statistics(bounds, nulls, float).with_nan_count(bounds.map(|_| nans)))
+            }
+        }
+    };
 }
 
-impl StoredNumber for f64 {
-    type Key = i64;
-
-    fn key(self) -> i64 {
-        total_order(self.to_bits().cast_signed())
-    }
-
-    fn is_nan(self) -> bool {
-        self.is_nan()
-    }
-
-    fn from_units(_: i128) -> Self {
-        unreachable!("decimals are stored as ints")
-    }
-
-    fn stored(self) -> Self {
-        Self::from_bits(self.to_bits().to_le())
-    }
-
-    fn statistics(bounds: Option<[i64; 2]>, nulls: u64, nans: u64) -> Statistics {
-        let typed = value_statistics(bounds, nulls, |key| Self::from_bits(total_order(key).cast_unsigned()));
-        Statistics::Double(typed.with_nan_count(bounds.map(|_| nans)))
-    }
-}
+stored_float!(f32, i32, Float);
+stored_float!(f64, i64, Double);
 
 pub(super) struct NumberEncoder<T: StoredNumber> {
     hasher: RandomState,
@@ -163,17 +169,25 @@ impl<T: StoredNumber> ValueEncoder for NumberEncoder<T> {
     }
 
     fn push(&mut self, array: &dyn Array, rows: Range<usize>, out: &mut EncodedValues) {
-        let (data, narrowed);
-        let values: &[T] = match array.as_primitive_opt::<Decimal128Type>() {
-            Some(decimals) if size_of::<T>() < size_of::<i128>() => {
-                narrowed = Vec::from_iter(decimals.values()[rows.clone()].iter().copied().map(T::from_units));
-                &narrowed
+        fn converted<A: ArrowPrimitiveType<Native: Into<i128>>, T: StoredNumber>(
+            array: &dyn Array,
+            rows: Range<usize>,
+        ) -> Cow<'static, [T]> {
+            array.as_primitive::<A>().values()[rows].iter().map(|int| T::from_int((*int).into())).collect()
+        }
+        let data;
+        let values: Cow<'_, [T]> = match array.data_type() {
+            DataType::Int8 => converted::<Int8Type, T>(array, rows.clone()),
+            DataType::Int16 => converted::<Int16Type, T>(array, rows.clone()),
+            DataType::Decimal128(..) if size_of::<T>() < size_of::<i128>() => {
+                converted::<Decimal128Type, T>(array, rows.clone())
             }
             _ => {
                 data = array.to_data();
-                &bytemuck::cast_slice(&data.buffers()[0][..rows.end * size_of::<T>()])[rows.start..]
+                Cow::Borrowed(&bytemuck::cast_slice(&data.buffers()[0][..rows.end * size_of::<T>()])[rows.start..])
             }
         };
+        let values = &*values;
         match array.nulls().map(|all| all.inner().slice(rows.start, rows.len())) {
             Some(valid) => {
                 let mut dense = Vec::with_capacity(rows.len());

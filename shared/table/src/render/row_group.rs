@@ -28,14 +28,20 @@ impl RowGroupWriter {
         let (Schema { fields, .. }, leaves) = parquet_schemas(schema)?;
         let (file, factory) = writer(schema, properties(codec))?.into_serialized_writer()?;
         let mut columns = Vec::from_iter(fields.iter().map(|_| FieldWriter::Leaves(Vec::new())));
-        for (leaf, general) in factory.create_column_writers(0)?.into_iter().enumerate() {
+        for leaf in 0..leaves.num_columns() {
             let index = leaves.get_column_root_idx(leaf);
             if codec == Codec::Snappy
                 && let Some(flat) = ChunkWriter::new(&leaves.column(leaf), fields[index].data_type())
             {
                 columns[index] = FieldWriter::Flat(Box::new(flat));
-            } else if let FieldWriter::Leaves(all) = &mut columns[index] {
-                all.push(general);
+            }
+        }
+        // The crate creates the writers of all columns at once, and each allocates a dictionary.
+        if columns.iter().any(|column| matches!(column, FieldWriter::Leaves(_))) {
+            for (leaf, general) in factory.create_column_writers(0)?.into_iter().enumerate() {
+                if let FieldWriter::Leaves(all) = &mut columns[leaves.get_column_root_idx(leaf)] {
+                    all.push(general);
+                }
             }
         }
         Ok(Self { file, fields, columns, rows: 0 })

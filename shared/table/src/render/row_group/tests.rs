@@ -3,7 +3,10 @@
 use super::*;
 use crate::render::ParquetJoiner;
 use crate::render::parquet::group_rows;
-use arrow_array::types::{Date32Type, Decimal128Type, Float64Type, Int32Type, Int64Type, TimestampSecondType};
+use arrow_array::types::{
+    Date32Type, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type,
+    TimestampSecondType,
+};
 use arrow_array::{
     Array, ArrayRef, Decimal128Array, Float64Array, Int64Array, LargeStringArray, StringArray, StringViewArray,
     StructArray,
@@ -31,7 +34,7 @@ prop_compose! {
 
 /// The first rows of each generated array are sliced off, so that its bitmap begins within a byte.
 const SLICED_ROWS: usize = 3;
-const NUMBER_TYPES: usize = 10;
+const NUMBER_TYPES: usize = 13;
 
 fn numbers(ints: &Int64Array, ty: usize) -> ArrayRef {
     let decimals = |precision, shift| {
@@ -49,7 +52,10 @@ fn numbers(ints: &Int64Array, ty: usize) -> ArrayRef {
         7 => decimals(38, 0),
         // These lie on both sides of the 64-bit range.
         8 => decimals(38, 55),
-        _ => decimals(38, 90),
+        9 => decimals(38, 90),
+        10 => Arc::new(ints.unary::<_, Int8Type>(|int| int as i8)),
+        11 => Arc::new(ints.unary::<_, Int16Type>(|int| int as i16)),
+        _ => Arc::new(ints.unary::<_, Float32Type>(|int| if int % 999 == -2 { f32::NAN } else { int as f32 / 7.0 })),
     }
 }
 
@@ -122,7 +128,10 @@ proptest! {
     fn bounds_of_floats_match_the_parquet_crate(
         arrays in vec(vec(proptest::option::of(select(&[0.0, -0.0, f64::NAN, -f64::NAN, f64::INFINITY, -1.5][..])), 1..4), 1..3),
     ) {
-        assert_same_bytes(&Vec::from_iter(arrays.into_iter().map(|all| batch(Arc::new(Float64Array::from(all)), true))));
+        let arrays = Vec::from_iter(arrays.into_iter().map(Float64Array::from));
+        assert_same_bytes(&Vec::from_iter(arrays.iter().map(|all| batch(Arc::new(all.clone()), true))));
+        let narrowed = |all: &Float64Array| Arc::new(all.unary::<_, Float32Type>(|float| float as f32));
+        assert_same_bytes(&Vec::from_iter(arrays.iter().map(|all| batch(narrowed(all), true))));
     }
 }
 
