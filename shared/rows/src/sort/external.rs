@@ -320,11 +320,13 @@ mod tests {
     use quipu_node::config::WorkerConfig;
     use std::fs::File;
 
-    /// Adds one run, whose only column holds `numbers`.
+    /// Adds one run of up to two parts, whose only column holds `numbers`.
     fn push(sort: &mut ExternalSort, numbers: &[u32], key: impl Fn(&u32) -> Vec<u8>) -> io::Result<()> {
         let keys = LargeBinaryArray::from_iter_values(numbers.iter().map(key));
         let rows = SortRows { keys, columns: vec![Arc::new(UInt32Array::from(numbers.to_vec()))] };
-        sort.push(Box::new(|| Ok(vec![rows])))
+        let (len, half) = (rows.len(), rows.len().div_ceil(2));
+        let parts = (0..len).step_by(half).map(|first| rows.slice(&(first..len.min(first + half)))).collect();
+        sort.push(Box::new(|| Ok(parts)))
     }
 
     fn sorted_values(sort: ExternalSort) -> Vec<u32> {
@@ -361,6 +363,22 @@ mod tests {
                 sort.finish(700, &mut collect).unwrap();
                 let expected = expected.iter().take(limit);
                 assert!(values.iter().eq(expected), "{count} keys of {key_bytes} bytes, {limit}, {memory_bytes}");
+            }
+        }
+    }
+
+    #[test]
+    fn ordered_input_keeps_the_order_of_its_ties() {
+        // Ties span the ends of some runs, and one row is out of order.
+        let keys: [fn(&u32) -> u32; 5] =
+            [|n| *n, |n| n / 7, |n| !n, |n| !(n / 7), |n| if *n == 4_321 { 17 } else { n / 7 }];
+        for (shape, key) in keys.into_iter().enumerate() {
+            for memory_bytes in [20_000, usize::MAX] {
+                let mut numbers = Vec::from_iter(0..10_000);
+                let mut sort = ExternalSort::new(usize::MAX, Box::new(ClientSpace::fixed(memory_bytes, 2)));
+                numbers.chunks(450).for_each(|run| push(&mut sort, run, |n| key(n).to_be_bytes().into()).unwrap());
+                numbers.sort_by_key(key);
+                assert!(sorted_values(sort) == numbers, "shape {shape}, {memory_bytes} bytes");
             }
         }
     }

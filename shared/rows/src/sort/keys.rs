@@ -93,6 +93,16 @@ impl KeyList {
     /// Returns all keys in sort order, which `threads` threads find.
     pub(crate) fn order_with_ties(&self, threads: usize) -> io::Result<Vec<SortedKey>> {
         let sorter = self.sorter();
+        if sorter.is_sorted() {
+            let mut first_equal = 0;
+            let key = |row: u32| {
+                if row > 0 && sorter.compare_with_previous(row).is_ne() {
+                    first_equal = row;
+                }
+                SortedKey(u64::from(first_equal) << u32::BITS | u64::from(row))
+            };
+            return Ok((0..sorter.count).map(key).collect());
+        }
         let mut all = Vec::from_iter(0..self.len as u64);
         let mut ranges = sorter.split(&mut all).into_iter().peekable();
         // A task takes adjacent ranges until it has enough words.
@@ -136,6 +146,11 @@ impl SortedKey {
 /// Returns the indexes of the first `limit` keys in sort order.
 pub(super) fn order(keys: &LargeBinaryArray, limit: usize) -> Vec<u32> {
     KeySorter::from_array(keys).order(limit)
+}
+
+/// Returns whether no key is less than the one before it.
+pub(super) fn is_sorted(keys: &LargeBinaryArray) -> bool {
+    KeySorter::from_array(keys).is_sorted()
 }
 
 /// Like [`order`], but also returns those keys.
@@ -202,6 +217,23 @@ impl<'a> KeySorter<'a> {
         let mut all = Vec::from_iter(0..u64::from(self.count));
         self.sort(&mut all, vec![TiedRange::new(0..self.count as usize, 0)], limit, &mut |_| {});
         all.iter().take(limit).map(|word| (word & self.index_mask) as u32).collect()
+    }
+
+    fn is_sorted(&self) -> bool {
+        (1..self.count).all(|row| self.compare_with_previous(row).is_ge())
+    }
+
+    #[inline(always)]
+    fn compare_with_previous(&self, row: u32) -> Ordering {
+        let (own, previous) = (self.span(row.into()), self.span((row - 1).into()));
+        match self.width {
+            // Short keys are compared as numbers, which needs no call.
+            Some(width @ 1..=16) => {
+                let number = |start| u128::from_be_bytes(self.window(start).as_chunks().0[0]) >> (8 * (16 - width));
+                number(own.0).cmp(&number(previous.0))
+            }
+            _ => self.bytes[own.0..own.1].cmp(&self.bytes[previous.0..previous.1]),
+        }
     }
 
     /// Returns the start and the end of a word's key.
@@ -390,10 +422,16 @@ mod tests {
             |n| format!("{}é{}\0", "x".repeat(n as usize % 3 * 35), n % 700).into(),
         ];
         for (shape, key) in shapes.iter().enumerate() {
-            for count in [0_u32, 1, 2, 7, 255, 256, 5_000] {
+            // The leading keys are given in order.
+            for (count, sorted) in
+                [(0_u32, 0), (1, 0), (2, 0), (7, 0), (255, 0), (256, 0), (5_000, 0), (900, 899), (900, 900)]
+            {
+                let mut given = Vec::from_iter((0..count).map(|row| key(xxh3_64(&row.to_le_bytes()))));
+                given[..sorted].sort();
                 let mut keys = KeyList::default();
-                (0..count).for_each(|row| keys.push(&key(xxh3_64(&row.to_le_bytes()))));
-                assert!((0..count).all(|row| keys.get(row) == key(xxh3_64(&row.to_le_bytes()))));
+                given.iter().for_each(|key| keys.push(key));
+                assert!((0..count).all(|row| keys.get(row) == given[row as usize]));
+                assert_eq!(keys.sorter().is_sorted(), given.is_sorted(), "shape {shape}, {count} keys");
                 let mut expected = Vec::from_iter(0..count);
                 expected.sort_by_key(|row| keys.get(*row));
                 let first_equal = |row: u32| expected.partition_point(|other| keys.get(*other) < keys.get(row)) as u32;

@@ -3,8 +3,8 @@
 //! A range of a large sort has a short part of each of hundreds of runs, so a part borrows its page instead of slicing
 //! every column.
 
-use super::keys::{order, ordered_keys};
-use super::rows::SortRows;
+use super::keys::{is_sorted, order, ordered_keys};
+use super::rows::{SortRows, concatenated};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, UInt32Array, downcast_primitive_array, make_array};
 use arrow_buffer::bit_util::unset_bit;
@@ -33,18 +33,47 @@ impl SortPart {
     pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
+
+    fn column(&self, index: usize) -> ArrayRef {
+        self.page.columns[index].slice(self.rows.start, self.len())
+    }
 }
 
 /// Returns the first `limit` rows of at least one part in sort order. Ties keep the order of the parts.
 pub(super) fn sorted_rows(parts: &[SortPart], limit: usize) -> io::Result<SortRows> {
-    let (keys, order) = ordered_keys(all_keys(parts)?.as_binary(), limit).map_err(io::Error::other)?;
+    let keys = all_keys(parts)?.as_binary::<i64>().clone();
+    // A single part would not be copied, and its buffers may hold more than its rows.
+    if parts.len() > 1 && keys.len() <= limit && is_sorted(&keys) {
+        return Ok(SortRows { keys, columns: joined(&Vec::from_iter(parts))? });
+    }
+    let (keys, order) = ordered_keys(&keys, limit).map_err(io::Error::other)?;
     Ok(SortRows { keys, columns: gather(parts, &order)? })
 }
 
-/// Like [`sorted_rows`] for all rows, without their keys.
+/// Like [`sorted_rows`] for all rows, without their keys. Each part must be sorted, and have a row.
 pub(crate) fn sorted_columns(parts: &[SortPart]) -> io::Result<Vec<ArrayRef>> {
+    if let Some(in_order) = in_sequence(parts) {
+        return joined(&in_order);
+    }
     let order = order(all_keys(parts)?.as_binary(), usize::MAX);
     gather(parts, &order.into())
+}
+
+/// Returns sorted parts in the order of their rows, unless their ranges of keys overlap. They do not if the input was in
+/// the sort order, and rarely if it was in the opposite one.
+fn in_sequence(parts: &[SortPart]) -> Option<Vec<&SortPart>> {
+    let ends = |index: usize| {
+        let SortPart { page, rows } = &parts[index];
+        [rows.start, rows.end - 1].map(|row| (page.keys.value(row), index))
+    };
+    let mut all = Vec::from_iter((0..parts.len()).map(ends));
+    all.sort_unstable();
+    all.as_flattened().is_sorted().then(|| all.iter().map(|[(_, index), _]| &parts[*index]).collect())
+}
+
+fn joined(parts: &[&SortPart]) -> io::Result<Vec<ArrayRef>> {
+    let column = |index| concatenated(&Vec::from_iter(parts.iter().map(|part| part.column(index))));
+    (0..parts[0].page.columns.len()).map(column).collect()
 }
 
 fn all_keys(parts: &[SortPart]) -> io::Result<ArrayRef> {
@@ -61,8 +90,7 @@ fn gather(parts: &[SortPart], order: &UInt32Array) -> io::Result<Vec<ArrayRef>> 
         _ if order.len() == count && is_word(first.data_type()) => scattered::<u64>(parts, index, &positions),
         _ => {
             // Concatenating a column reads it sequentially, and leaves it in the cache for the random reads.
-            let own =
-                Vec::from_iter(parts.iter().map(|part| part.page.columns[index].slice(part.rows.start, part.len())));
+            let own = Vec::from_iter(parts.iter().map(|part| part.column(index)));
             take(&concat(&Vec::from_iter(own.iter().map(AsRef::as_ref)))?, order, None)
         }
     };
@@ -72,7 +100,7 @@ fn gather(parts: &[SortPart], order: &UInt32Array) -> io::Result<Vec<ArrayRef>> 
 /// Like Arrow's [`interleave`], but prefetches values of eight bytes, because the `rows` of large `parts` miss the cache.
 pub(crate) fn interleaved(parts: &[&dyn Array], rows: &[(usize, usize)]) -> Result<ArrayRef, ArrowError> {
     const PREFETCH_ROWS: usize = 32;
-    if !is_word(parts[0].data_type()) || parts.iter().any(|part| part.null_count() > 0) {
+    if !is_word(parts[0].data_type()) {
         return interleave(parts, rows);
     }
     let words = Vec::from_iter(parts.iter().map(|part| primitive_values(*part).typed_data::<u64>()));
@@ -82,7 +110,10 @@ pub(crate) fn interleaved(parts: &[&dyn Array], rows: &[(usize, usize)]) -> Resu
         }
         words[*part][*row]
     };
-    like(parts[0], Vec::from_iter(rows.iter().zip(0_usize..).map(value)), None)
+    let bitmaps = Vec::from_iter(parts.iter().map(|part| part.nulls()));
+    let is_valid = |at: usize| bitmaps[rows[at].0].is_none_or(|bitmap| bitmap.is_valid(rows[at].1));
+    let nulls = bitmaps.iter().any(Option::is_some).then(|| BooleanBuffer::collect_bool(rows.len(), is_valid).into());
+    like(parts[0], Vec::from_iter(rows.iter().zip(0_usize..).map(value)), nulls)
 }
 
 /// Returns whether values of this type can be moved as `u64`. An interval of days and milliseconds has that size, but not

@@ -6,7 +6,9 @@ use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::ArrowError;
+use arrow_select::concat::concat;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The number of rows in a batch of the sorted partition.
@@ -74,8 +76,11 @@ impl UnsortedPartition {
         }
         let batch_of = |row| starts.partition_point(|start| *start <= row) - 1;
         let sampled_batches = (0..order.len()).step_by(SAMPLE_ROWS).map(batch_of).collect();
-        let mut positions = vec![0; order.len()];
-        order.iter().zip(0..).for_each(|(key, position)| positions[key.index() as usize] = position);
+        let positions = order.iter().zip(0..).any(|(key, position)| key.index() != position).then(|| {
+            let mut positions = vec![0; order.len()];
+            order.iter().zip(0..).for_each(|(key, position)| positions[key.index() as usize] = position);
+            positions
+        });
         // Number the groups in sorted order, which decides whose error an aggregate reports.
         let (mut numbers, mut next) = (vec![u32::MAX; group_count], 0);
         let renumber = |key: &SortedKey| {
@@ -99,8 +104,8 @@ pub(super) struct SortedPartition {
     /// The batch of every [`SAMPLE_ROWS`]-th row.
     sampled_batches: Vec<usize>,
     order: Vec<SortedKey>,
-    /// For each row in input order, the row's position in sorted order.
-    positions: Vec<u32>,
+    /// For each row in input order, the row's position in sorted order; `None` if the two orders are the same.
+    positions: Option<Vec<u32>>,
     bytes: usize,
 }
 
@@ -142,7 +147,15 @@ impl SortedPartition {
         let keys = &self.order[first..][..len];
         let ties = Int64Array::from_iter_values(keys.iter().map(|key| key.first_equal().into()));
         let mut columns: Vec<ArrayRef> = vec![Arc::new(ties)];
-        if types.fields().len() > 1 {
+        if self.positions.is_none() {
+            for column in 1..types.fields().len() {
+                let part = |batch: usize| (self.starts[batch], self.batches[batch].column(column));
+                columns.push(consecutive(
+                    (self.locate(first as u32).0..self.batches.len()).map(part),
+                    first..first + len,
+                )?);
+            }
+        } else if types.fields().len() > 1 {
             let rows = Vec::from_iter(keys.iter().map(|key| self.locate(key.index())));
             for column in 1..types.fields().len() {
                 let parts = Vec::from_iter(self.batches.iter().map(|batch| batch.column(column).as_ref()));
@@ -156,14 +169,32 @@ impl SortedPartition {
     /// Returns the row numbers and the computed values of the input batch at `index`. `values` holds the computed
     /// columns of each sorted batch.
     pub(super) fn in_input_order(&self, values: &[Vec<ArrayRef>], index: usize) -> Result<Vec<ArrayRef>, ArrowError> {
-        let positions = self.positions[self.starts[index]..self.starts[index + 1]].iter().map(|at| *at as usize);
+        let own = self.starts[index]..self.starts[index + 1];
+        let positions = self.positions.as_ref().map_or(&[][..], |all| &all[own.clone()]).iter().map(|at| *at as usize);
         let rows = Vec::from_iter(positions.map(|at| (at / SORTED_BATCH_ROWS, at % SORTED_BATCH_ROWS)));
         // The numbers are copied, so that they do not keep a decoded chunk alive.
         let numbers = self.batches[index].column(0).as_primitive::<Int64Type>().values().to_vec();
         let mut columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(numbers))];
         for call in 0..values.first().map_or(0, Vec::len) {
-            columns.push(interleaved(&Vec::from_iter(values.iter().map(|batch| batch[call].as_ref())), &rows)?);
+            columns.push(if self.positions.is_some() {
+                interleaved(&Vec::from_iter(values.iter().map(|batch| batch[call].as_ref())), &rows)?
+            } else {
+                let part = |batch: usize| (batch * SORTED_BATCH_ROWS, &values[batch][call]);
+                consecutive((own.start / SORTED_BATCH_ROWS..values.len()).map(part), own.clone())?
+            });
         }
         Ok(columns)
     }
+}
+
+/// Returns the `rows` of a column, given its parts from the one that has the first of them, each with its first row.
+fn consecutive<'a>(
+    parts: impl Iterator<Item = (usize, &'a ArrayRef)>,
+    rows: Range<usize>,
+) -> Result<ArrayRef, ArrowError> {
+    let slices = Vec::from_iter(parts.take_while(|(first, _)| *first < rows.end).map(|(first, part)| {
+        let start = rows.start.saturating_sub(first);
+        part.slice(start, part.len().min(rows.end - first) - start)
+    }));
+    concat(&Vec::from_iter(slices.iter().map(AsRef::as_ref)))
 }
