@@ -1,9 +1,60 @@
-//! `lag` and `lead` by one row, for columns of 64-bit values. Values and null flags are shifted as they are stored.
+//! `lag` and `lead` that move values and null flags as they are stored: any column of a scan without keys, and 64-bit
+//! values by one row within groups.
 
+use crate::sort::estimated_bytes;
 use arrow_array::cast::AsArray;
-use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, PrimitiveArray};
-use arrow_buffer::{ArrowNativeType, BooleanBuffer, NullBuffer};
+use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, PrimitiveArray, new_null_array};
+use arrow_buffer::{ArrowNativeType, BooleanBuffer};
+use arrow_schema::ArrowError;
+use arrow_select::concat::concat;
+use std::collections::VecDeque;
 use std::sync::Arc;
+
+/// The values of a scan without keys that have been read, but not yet returned.
+#[derive(Default)]
+pub(super) struct DelayedValues {
+    /// The values in the order of the scan. Each part is in row order.
+    parts: VecDeque<ArrayRef>,
+    rows: usize,
+    bytes: usize,
+}
+
+impl DelayedValues {
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the value `offset` rows before each row of `array`, or with `is_lead` after it.
+    pub(super) fn shift(&mut self, array: &ArrayRef, offset: usize, is_lead: bool) -> Result<ArrayRef, ArrowError> {
+        let missing = (offset - self.rows).min(array.len());
+        let mut results = vec![new_null_array(array.data_type(), missing)];
+        // A copy, because a slice would keep all arguments of its shard in memory.
+        let own = concat(&[array, &results[0].slice(0, 0)])?;
+        (self.rows, self.bytes) = (self.rows + own.len(), self.bytes + part_bytes(&own));
+        self.parts.push_back(own);
+        while self.rows > offset
+            && let Some(part) = self.parts.pop_front()
+        {
+            (self.rows, self.bytes) = (self.rows - part.len(), self.bytes - part_bytes(&part));
+            let kept = offset.saturating_sub(self.rows);
+            let (taken_at, kept_at) = if is_lead { (kept, 0) } else { (0, part.len() - kept) };
+            results.push(part.slice(taken_at, part.len() - kept));
+            if kept > 0 {
+                let rest = part.slice(kept_at, kept);
+                (self.rows, self.bytes) = (self.rows + kept, self.bytes + part_bytes(&rest));
+                self.parts.push_front(rest);
+            }
+        }
+        if is_lead {
+            results.reverse();
+        }
+        concat(&Vec::from_iter(results.iter().map(AsRef::as_ref)))
+    }
+}
+
+fn part_bytes(part: &ArrayRef) -> usize {
+    estimated_bytes(std::slice::from_ref(part))
+}
 
 /// For each group, the value of the row that was scanned last.
 #[derive(Default)]
@@ -33,36 +84,43 @@ impl<T: ArrowNativeType> NeighbourValues<T> {
         }
         exchange(&mut values, &mut self.values, groups, is_lead);
         exchange(&mut is_valid, &mut self.is_valid, groups, is_lead);
-        let nulls = is_valid.contains(&false).then(|| NullBuffer::from(&is_valid[..]));
+        let nulls =
+            is_valid.contains(&false).then(|| BooleanBuffer::collect_bool(is_valid.len(), |row| is_valid[row]).into());
         Arc::new(PrimitiveArray::<A>::new(values.into(), nulls).with_data_type(array.data_type().clone()))
     }
 }
 
 /// Exchanges each of `values` with its group's entry in `last`, from first to last or in reverse.
 fn exchange<T>(values: &mut [T], last: &mut [T], groups: &[u32], is_reversed: bool) {
-    match (last, values.len()) {
-        (_, 0) => {}
-        ([last], _) if is_reversed => {
-            std::mem::swap(&mut values[0], last);
-            values.rotate_left(1);
-        }
-        ([last], _) => {
-            values.rotate_right(1);
-            std::mem::swap(&mut values[0], last);
-        }
-        (last, _) => {
-            let rows = values.iter_mut().zip(groups);
-            let swap = |(value, group): (&mut T, &u32)| std::mem::swap(value, &mut last[*group as usize]);
-            if is_reversed { rows.rev().for_each(swap) } else { rows.for_each(swap) }
-        }
-    }
+    let rows = values.iter_mut().zip(groups);
+    let swap = |(value, group): (&mut T, &u32)| std::mem::swap(value, &mut last[*group as usize]);
+    if is_reversed { rows.rev().for_each(swap) } else { rows.for_each(swap) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use arrow_array::Float64Array;
     use arrow_array::types::Float64Type;
+    use arrow_array::{Float64Array, StringArray};
+
+    #[test]
+    fn delayed_values_continue_across_batches() {
+        let text = |row: usize| (row % 7 != 3 && row < 100).then(|| "é".repeat(row));
+        let column: ArrayRef = Arc::new(StringArray::from_iter((0..100).map(text)));
+        for (offset, is_lead) in [0, 1, 2, 3, 40, 100, usize::MAX].into_iter().flat_map(|n| [(n, false), (n, true)]) {
+            let (mut state, mut batches) = (DelayedValues::default(), [0..1, 1..1, 1..4, 4..60, 60..62, 62..100]);
+            if is_lead {
+                batches.reverse();
+            }
+            for rows in batches {
+                let own = state.shift(&column.slice(rows.start, rows.len()), offset, is_lead).unwrap();
+                let source = |row: usize| if is_lead { row.checked_add(offset) } else { row.checked_sub(offset) };
+                let expected = StringArray::from_iter(rows.map(|row| text(source(row)?)));
+                assert_eq!(own.as_string(), &expected, "offset {offset}, lead: {is_lead}");
+                assert!(state.rows <= offset);
+            }
+        }
+    }
 
     #[test]
     fn shifts_continue_across_batches() {

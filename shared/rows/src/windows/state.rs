@@ -1,7 +1,7 @@
 //! The running state of one call of a window function: converts Arrow arrays for the kernel of their type.
 
 use super::kernels::{Folded, GroupRank, OVERFLOWED, PreviousTexts, RunningKernel, ranks};
-use super::shift::NeighbourValues;
+use super::shift::{DelayedValues, NeighbourValues};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Date32Type, Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{
@@ -23,19 +23,21 @@ pub(super) struct CallState<'a> {
     texts: RunningKernel<Option<Arc<str>>>,
     previous: PreviousTexts,
     neighbours: (NeighbourValues<f64>, NeighbourValues<i64>),
+    delayed: DelayedValues,
     /// The number of texts seen so far and their total length. Their ratio estimates the size of each buffered text.
     seen: (usize, usize),
 }
 
 impl<'a> CallState<'a> {
     pub(super) fn new(call: &'a WindowCall) -> Self {
-        let (ranks, floats, ints, texts, previous, neighbours, seen) = Default::default();
-        Self { call, ranks, floats, ints, texts, previous, neighbours, seen }
+        let (ranks, floats, ints, texts, previous, neighbours, delayed, seen) = Default::default();
+        Self { call, ranks, floats, ints, texts, previous, neighbours, delayed, seen }
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
         let texts = self.texts.memory_bytes(self.seen.1 / self.seen.0.max(1)) + self.previous.memory_bytes();
-        let neighbours = self.neighbours.0.memory_bytes() + self.neighbours.1.memory_bytes();
+        let neighbours =
+            self.neighbours.0.memory_bytes() + self.neighbours.1.memory_bytes() + self.delayed.memory_bytes();
         size_of_val(&*self.ranks) + self.floats.memory_bytes(0) + self.ints.memory_bytes(0) + texts + neighbours
     }
 
@@ -68,6 +70,9 @@ impl<'a> CallState<'a> {
             (Sum, DataType::Int64) if is_total && (has_values || self.ints.has_one_value(count)) => {
                 let sums = self.ints.sums(&filled::<Int64Type>(arguments, 0), groups, count);
                 return Ok(sums.map(|sums| Arc::new(Int64Array::from(sums)) as ArrayRef));
+            }
+            (function @ (Lag | Lead), given) if self.call.keys.is_empty() && given == ty => {
+                self.delayed.shift(arguments, self.call.rows, function == Lead)?
             }
             (function @ (Lag | Lead), given @ (DataType::Float64 | DataType::Int64 | DataType::Timestamp(..)))
                 if self.call.rows == 1 && given == ty =>

@@ -24,7 +24,7 @@ fn group(row: usize) -> u32 {
 
 /// Computes a call in batches of 25 rows.
 fn computed(function: WindowFunction, rows: usize) -> Vec<Option<i64>> {
-    let call = WindowCall { rows, ..WindowCall::new("", function) };
+    let call = WindowCall { rows, keys: vec!["group".into()], ..WindowCall::new("", function) };
     let (mut state, mut all) = (CallState::new(&call), vec![None; ROWS]);
     for step in (0..ROWS).step_by(25) {
         let first = if function == WindowFunction::Lead { ROWS - 25 - step } else { step };
@@ -96,7 +96,7 @@ fn lag_and_fill_forward_of_strings_match_their_definition() {
     let text = |row| value(row).map(|value| "é".repeat(value.unsigned_abs() as usize % 20));
     let all: ArrayRef = Arc::new(arrow_array::StringArray::from_iter((0..ROWS).map(text)));
     for (function, rows) in [(Lag, 1), (Lag, 2), (FillForward, usize::MAX)] {
-        let call = WindowCall { rows, ..WindowCall::new("", function) };
+        let call = WindowCall { rows, keys: vec!["group".into()], ..WindowCall::new("", function) };
         let mut state = CallState::new(&call);
         for first in (0..ROWS).step_by(25) {
             let groups = Vec::from_iter((first..first + 25).map(group));

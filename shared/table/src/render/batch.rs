@@ -499,7 +499,9 @@ fn array_of(column: &Column, nulls: Option<NullBuffer>, ty: &DataType) -> Result
     Ok(match column {
         Column::Int(values) => Arc::new(Int64Array::new(values.clone().into(), nulls)),
         Column::Float(values) => Arc::new(Float64Array::new(values.clone().into(), nulls)),
-        Column::Boolean(values) => Arc::new(BooleanArray::new(values.as_slice().into(), nulls)),
+        Column::Boolean(values) => {
+            Arc::new(BooleanArray::new(BooleanBuffer::collect_bool(values.len(), |row| values[row]), nulls))
+        }
         Column::Date(values) => date_array(values, nulls),
         Column::Timestamp(values) => timestamp_array(values.clone(), nulls),
         Column::String(values) => Arc::new(text_array(values, nulls)?),
