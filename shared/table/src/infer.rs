@@ -380,6 +380,8 @@ struct Keys<'a> {
     headers: Vec<String>,
     header_bytes: usize,
     by_name: HashMap<String, usize>,
+    /// The index that follows that of the last key found. Most records have their keys in the same order.
+    expected: usize,
     seen: Vec<Evidence>,
     /// The values of the current record, each with its key's index. They are added to the statistics only if the whole
     /// record is valid JSON.
@@ -401,8 +403,10 @@ impl Keys<'_> {
 
 impl<'a> KeySink<'a> for Keys<'a> {
     fn key(&mut self, key: &str) -> Option<usize> {
-        if let Some(slot) = self.by_name.get(key) {
-            return Some(*slot);
+        let is_expected = self.headers.get(self.expected).is_some_and(|header| header == key);
+        if let Some(slot) = if is_expected { Some(self.expected) } else { self.by_name.get(key).copied() } {
+            self.expected = slot + 1;
+            return Some(slot);
         }
         // Stop recording keys once the limit on columns or on header bytes is exceeded. The caller then rejects the
         // table.
