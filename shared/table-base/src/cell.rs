@@ -277,9 +277,13 @@ impl MomentKind {
             return None;
         }
         parse_timestamp(cell)?;
-        let fraction = time.iter().skip_while(|byte| !b".,".contains(byte)).skip(1);
-        let mut cut_off = fraction.take_while(|byte| byte.is_ascii_digit()).skip(Self::FRACTION_DIGITS_MAX);
-        cut_off.all(|digit| *digit == b'0').then_some(if Self::has_offset(cell) { Self::Absolute } else { Self::Local })
+        (!Self::has_nanoseconds(cell)).then_some(if Self::has_offset(cell) { Self::Absolute } else { Self::Local })
+    }
+
+    /// Returns whether the text of an ISO 8601 timestamp is finer than a microsecond.
+    pub fn has_nanoseconds(cell: &[u8]) -> bool {
+        let fraction = trim(cell).iter().skip(Self::DATE_BYTES).skip_while(|byte| !b".,".contains(byte)).skip(1);
+        fraction.take_while(|byte| byte.is_ascii_digit()).skip(Self::FRACTION_DIGITS_MAX).any(|digit| *digit != b'0')
     }
 
     /// Returns whether the text of a timestamp has a UTC offset.

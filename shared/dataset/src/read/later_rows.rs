@@ -1,4 +1,4 @@
-//! Reads beyond the sample from which types are inferred, to find the types of empty columns and to check float keys.
+//! Reads beyond the sample from which types are inferred, to find the types of empty columns and to check keys.
 
 use super::part::{PartReader, ReadyPart};
 use crate::dir::WrittenTypes;
@@ -85,18 +85,21 @@ impl PartReader<'_> {
         Ok(())
     }
 
-    /// Warns if differently spelled cells of a float key column parse to the same number, and so become one key.
+    /// Warns if different cells of a float or timestamp key column may parse to the same value, and so become one key.
     /// Searches the first [`INFER_BYTES_MAX`] bytes of a text table.
     pub(super) fn warn_of_merged_keys(&self, parts: &[ReadyPart], table: &mut Inferred) -> Result<(), DatasetError> {
         let (schema, types) = (&table.schema, self.options.types_text());
-        let is_float_key = |index: &usize| {
+        let is_searched = |index: &usize| {
             let column = &schema.columns[*index];
-            column.ty == ColumnType::Float
-                && !schema.format.is_columnar()
-                && self.options.usage.has(ColumnRole::Key, column)
-                && given_type(&types, &column.name).is_none()
+            let has = |role| self.options.usage.has(role, column);
+            let may_merge = match column.ty {
+                ColumnType::Float => has(ColumnRole::Key),
+                ColumnType::Timestamp => !table.is_whole && (has(ColumnRole::Key) || has(ColumnRole::Sorted)),
+                _ => false,
+            };
+            may_merge && !schema.format.is_columnar() && given_type(&types, &column.name).is_none()
         };
-        let mut search = SpellingSearch::new(schema, (0..schema.columns.len()).filter(is_float_key).collect());
+        let mut search = SpellingSearch::new(schema, (0..schema.columns.len()).filter(is_searched).collect());
         let mut bytes_left = INFER_BYTES_MAX;
         for ready in parts {
             if !search.is_open() || bytes_left == 0 {

@@ -4,10 +4,10 @@ use super::reading::equal_texts_warning;
 use super::rules::ColumnRole;
 use super::together::{header_keys, keys};
 use super::{Inferred, TWIN_VALUES_MAX, TableWarning, TextSample, csv_headers};
-use crate::cell::trim;
+use crate::cell::{MomentKind, trim};
 use crate::fields::walk;
 use crate::{BOM, CsvCursor, JsonCursor, shorten, spelling};
-use quipu_spec::job::{TableFormat, TableSchema};
+use quipu_spec::job::{ColumnType, TableFormat, TableSchema};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -90,11 +90,20 @@ impl Inferred {
     }
 }
 
-/// Searches the float columns of a text table for cells that differ only in their spelling, such as `1.1` and `1.10`.
+/// Returns whether `text` has seconds with more than six decimal places. It is much faster than splitting records.
+fn may_have_nanoseconds(text: &[u8]) -> bool {
+    memchr::memchr_iter(b':', text).any(|colon| match text.get(colon + 3..colon + 11) {
+        Some([b'.' | b',', places @ ..]) => places.iter().all(u8::is_ascii_digit),
+        _ => false,
+    })
+}
+
+/// Searches columns of a text table for different cells that may parse to the same value: floats that differ only in their
+/// spelling, such as `1.1` and `1.10`, and timestamps with nanoseconds.
 #[derive(Debug)]
 pub struct SpellingSearch<'s> {
     schema: &'s TableSchema,
-    /// The columns in which no value with two spellings has been found so far.
+    /// The columns in which no such cell has been found so far.
     positions: Vec<usize>,
     /// The first text seen for each value, keyed by the column's index and the bits of the float.
     texts: HashMap<(usize, u64), Box<[u8]>>,
@@ -115,20 +124,38 @@ impl<'s> SpellingSearch<'s> {
     /// Searches `head`, the start of one of the table's files. `complete` is whether `head` is the whole file.
     pub fn search(&mut self, head: &[u8], complete: bool) {
         let Self { schema, positions, texts, warnings } = self;
+        let is_time = |position: &usize| schema.columns[*position].ty == ColumnType::Timestamp;
+        if positions.iter().all(is_time) && !may_have_nanoseconds(head) {
+            return;
+        }
         visit_cells(schema, &positions.clone(), (head, complete), &mut |_, position, cell| {
             let column = &schema.columns[position];
             let text = match cell {
                 RawCell::Csv { text, .. } => trim(text),
                 RawCell::Json(json) => json.as_bytes(),
             };
+            let name = &column.variable;
+            let mut warn = |text| {
+                if positions.contains(&position) {
+                    // A warning about a column applies only if formulas parse it, which a sort does not count as.
+                    warnings.push(TableWarning { column: (!is_time(&position)).then(|| column.name.clone()), text });
+                    positions.retain(|other| *other != position);
+                }
+            };
+            if is_time(&position) {
+                if MomentKind::has_nanoseconds(text) {
+                    warn(format!(
+                        "column {name:?} has nanoseconds after its first rows, which keys cut to microseconds; --types \
+                         {name}=string keeps them, and {name}=timestamp accepts the cut"
+                    ));
+                }
+                return;
+            }
             let value = spelling::float(column.spelling, text).filter(|value| value.is_finite());
             let Some(key) = value.map(|value| (position, value.to_bits())) else { return };
             match texts.get(&key) {
-                Some(first) if **first != *text && positions.contains(&position) => {
-                    let both = format!("{} and {}", shorten(first), shorten(text));
-                    let text = equal_texts_warning(&column.variable, &both);
-                    warnings.push(TableWarning { column: Some(column.name.clone()), text });
-                    positions.retain(|other| *other != position);
+                Some(first) if **first != *text => {
+                    warn(equal_texts_warning(name, &format!("{} and {}", shorten(first), shorten(text))));
                 }
                 None if texts.len() < TWIN_VALUES_MAX => drop(texts.insert(key, text.into())),
                 _ => {}
@@ -136,7 +163,7 @@ impl<'s> SpellingSearch<'s> {
         });
     }
 
-    /// Returns a warning for each column in which two different texts parse to the same value.
+    /// Returns a warning for each column in which such a cell was found.
     pub fn finish(self) -> Vec<TableWarning> {
         self.warnings
     }
