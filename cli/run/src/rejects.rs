@@ -9,6 +9,7 @@ use crate::runner::JobOptions;
 use crate::signals::blocking;
 use crate::staged::PendingOutput;
 use crate::{Session, runner, warnings};
+use quipu_calc::table::words;
 use quipu_dataset::{format_of_extension, words_of};
 use quipu_node::objects::is_url;
 use quipu_plan::{JobTables, OpenTable};
@@ -183,7 +184,9 @@ async fn explained(session: &Session, mut failure: Failure, spec: &JobSpec, tabl
         }
         failure.hint = failure.hint.or_else(|| match failure.code.as_deref()? {
             "not_a_number" if failure.message.contains("is a string") => table.strings_as_numbers(spec),
-            "unknown_variable" => table.later_keys(),
+            "unknown_variable" => {
+                table.later_keys().or_else(|| words(&failure.message).find_map(|word| table.nested_column(word)))
+            }
             _ => None,
         });
     }

@@ -203,7 +203,14 @@ pub(crate) fn bind_nulls(
         let column = columns().find(|own| own.variable == *name).or_else(|| columns().find(|own| own.name == *name));
         let unknown = || {
             let similar = similar_column(schema, name).map(|index| &schema.columns[index].name);
-            let advice = similar.map(|similar| format!("; did you mean {similar}?")).unwrap_or_default();
+            let is_nested = name.split_once('.').is_some_and(|(root, _)| columns().any(|own| own.variable == root));
+            let advice = match similar {
+                Some(similar) => format!("; did you mean {similar}?"),
+                None if is_nested => {
+                    format!("; in a formula, coalesce({name}, VALUE) replaces the nulls of a nested value")
+                }
+                None => String::new(),
+            };
             PlanError::new(Code::BadSchema, format!("--null-as: the table has no column {name}{advice}"))
         };
         spec.bindings.push((column.ok_or_else(unknown)?.variable.clone(), value.clone()));

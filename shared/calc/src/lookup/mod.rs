@@ -323,7 +323,7 @@ impl JoinColumns {
         }
         let columns = Self { compared, to, values };
         let read: Vec<String> = columns.read().iter().map(|index| schema.columns[*index].variable.clone()).collect();
-        check_formula_inputs(schema, &read).map_err(refused)?;
+        check_readable(schema, &read)?;
         Ok(columns)
     }
 
@@ -347,7 +347,11 @@ pub(crate) fn check_named_columns<'f>(
     formulas: impl Iterator<Item = &'f str>,
 ) -> Result<(), CompileError> {
     let column_in = |word: &str| Some(word.strip_prefix(name)?.strip_prefix('.')?.split('.').next()?.to_owned());
-    check_formula_inputs(schema, &Vec::from_iter(formulas.flat_map(words).filter_map(column_in))).map_err(|error| match error {
+    check_readable(schema, &Vec::from_iter(formulas.flat_map(words).filter_map(column_in)))
+}
+
+fn check_readable(schema: &TableSchema, columns: &[String]) -> Result<(), CompileError> {
+    check_formula_inputs(schema, columns).map_err(|error| match error {
         TableError::Unreadable { column, stored } => refused(format!(
             "its column {column:?} is {stored}, which a formula can't read; first write the values inside a struct or list to \
              columns of their own, with quipu map TABLE --set"

@@ -11,7 +11,8 @@ use quipu_engine::Plan;
 use quipu_formula::{Definitions, Formula, FormulaError, FormulaLimits, Symbols, constant};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{Aggregate, ColumnType, FunctionSet, RowFormat, Scalar, SymbolPolicy};
+use quipu_spec::job::{Aggregate, ColumnType, FunctionSet, JobKind, RowFormat, Scalar, SymbolPolicy};
+use quipu_table::columnar::nested_types;
 use quipu_table::is_identifier;
 use quipu_table::render::{OutputCell, OutputLayout};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -374,6 +375,10 @@ impl JobProgram {
         }
         if self.spec.reduces() {
             known.push_str("; with --reduce, --select chooses from the rows' columns, and --drop omits results");
+        } else if let JobKind::Map { schema, .. } = &self.spec.kind
+            && !nested_types(schema, [name].into_iter()).is_empty()
+        {
+            known.push_str(&format!("; --set NAME={name} makes a column of this nested value"));
         }
         refuse(Code::BadName)(&format!("there is no column {name:?} to select; known are {known}"))
     }
@@ -445,7 +450,7 @@ fn cycle(formulas: &[Parsed<'_>], waiting: &[usize], first: usize) -> CompileErr
     members.rotate_left(least);
     let name = |index: &usize| formulas[*index].name;
     let message = match &members[..] {
-        [one] => format!("{} reads itself; a formula may read other formulas only", name(one)),
+        [one] => format!("{} reads itself, and is no column of the input; give the formula another name", name(one)),
         [first, ..] if members.len() <= NAMES_SHOWN_MAX => {
             let names: Vec<&str> = members.iter().chain([first]).map(name).collect();
             format!("formulas read each other in a cycle: {}", names.join(" reads "))

@@ -362,7 +362,9 @@ impl OpenDataset {
     /// delimiter.
     pub fn surprise(&self, words: &BTreeSet<String>) -> Option<String> {
         let is_named = |variable: &str| words.iter().any(|word| word.to_lowercase() == variable.to_lowercase());
-        let hint = self.hints.iter().find(|(variable, _)| is_named(variable)).map(|(_, hint)| hint.clone());
+        let hints = self.hints.iter().filter(|(variable, _)| is_named(variable)).map(|(_, hint)| hint);
+        // A hint that is also a warning is about a column that the job calculates with.
+        let hint = hints.min_by_key(|hint| !self.warnings.contains(hint)).cloned();
         if self.schema.format != TableFormat::Csv || self.schema.columns.len() != 1 {
             return hint;
         }
@@ -397,6 +399,19 @@ impl OpenDataset {
         })?;
         let name = formula_of(&column.variable);
         Some(format!("{name} is a string; if it holds numbers, number({name}) converts them"))
+    }
+
+    /// If `name` is a dotted name within a nested column of a columnar table, returns a hint with the column's type.
+    pub fn nested_column(&self, name: &str) -> Option<String> {
+        let (root, _) = name.split_once('.')?;
+        let types = table::arrow_schema(&self.schema).ok()??;
+        let mut columns = self.schema.columns.iter().zip(types.fields().iter().map(|field| field.data_type()));
+        let (column, ty) = columns.find(|(column, ty)| ty.is_nested() && column.variable == root)?;
+        Some(format!(
+            "column {:?} is {:.300}; a formula reads the numbers, strings, booleans and times in it, by their exact names",
+            column.variable,
+            ty.to_string()
+        ))
     }
 
     /// Returns a hint on how to declare a column, if the table is JSON and may have keys that were not sampled.

@@ -210,7 +210,7 @@ impl SheetWriter {
         let mut file = file.into_inner()?;
         file.rewind()?;
         io::copy(&mut file, out)?;
-        let remedy = "CSV and Parquet keep them";
+        let remedy = "Parquet and JSON keep them";
         if let (count @ 1.., first) = &self.as_text {
             warn(&format!("values that xlsx cannot hold exactly are written as text ({count}; first: {first})"));
         }
