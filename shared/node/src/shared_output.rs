@@ -252,6 +252,10 @@ impl OutputRoot<'_> {
     }
 
     fn create(&self, path: &Path) -> io::Result<File> {
+        // A path that leaves a missing directory does not create it.
+        if path.ends_with("..") {
+            return Err(io::ErrorKind::NotFound.into());
+        }
         let (parent, name) = self.parent_of(path)?;
         let is_new = match mkdirat(&parent, name, Mode::from_bits_truncate(0o777)) {
             Err(Errno::EEXIST) => false,
