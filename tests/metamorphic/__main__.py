@@ -14,7 +14,7 @@ from functools import partial, update_wrapper
 from itertools import count
 from pathlib import Path
 
-from . import appends, constants, detection, drift, groups, lookups, ordered, package, services
+from . import appends, constants, detection, drift, groups, lookups, ordered, package, services, wide
 from .fronts import FRONTS, fronts, unavailable
 from .options import ALWAYS, COMMANDS, EXEMPT, Job, formats, jobs_of, options_in_help, options_of
 from .properties import PROPERTIES, Property, strict
@@ -123,7 +123,7 @@ def cases(
     if not only_fronts:
         for command in COMMANDS:
             yield f"{seed}/help/{command}", partial(check_case, tested, every_option, f"{seed}/help/{command}")
-        modules = (appends, constants, detection, drift, groups, lookups, ordered, services)
+        modules = (appends, constants, detection, drift, groups, lookups, ordered, services, wide)
         counts = {check: cases for module in modules for check, cases in module.CHECKS.items()}
         counts |= {error_bars: SAMPLES}
         for check, number in counts.items():

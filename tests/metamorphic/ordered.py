@@ -61,6 +61,19 @@ FIELD_QUERIES = [
     "--set=x=a.b.x --set=n=a.n --select=id,x,n --sort=x:desc --limit=20",
     "--where=id>9000&&id<9500 --set=s=cumsum(a.n,a.b.k) --select=id,s",
 ]
+# Conditions on values inside nested columns. `LOW` and `HIGH` stand for ids.
+FIELD_CONDITIONS = [
+    "a.up>HIGH",
+    "a.b.down>-LOW&&id>9",
+    'a.b.text<"000LOW"||a.up>HIGH',
+    "is_null(a.up)||a.up<LOW",
+    "a.tags.0<LOW",
+    "coalesce(a.b.down,0)>-LOW",
+    "a.late>HIGH",
+    "is_null(a.late)&&a.up<LOW",
+]
+# Window functions that depend on the order.
+ORDERED_CALLS = ["cumsum(x)", "lag(x,5000)", "lead(text,2)", "moving_mean(x,9,id%3)", "lead(x,1,id%2)", "over(last(x))"]
 NESTED_TYPES = {
     "geo": pa.struct([("lat", pa.int64()), ("tags", pa.list_(pa.string()))]),
     "items": pa.list_(pa.struct([("n", pa.int64())])),
@@ -205,7 +218,51 @@ def struct_fields(trial: Trial, seed: str) -> None:
     require(found == expected, f"the fields give other rows than flat columns for {query}")
 
 
+def field_pruning(trial: Trial, seed: str) -> None:
+    """A condition on nested values gives the same result for Parquet as for Arrow, which has no statistics."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+
+    def sometimes(value: object) -> object:
+        return value if rng.random() < 0.9 else None
+
+    def struct_of(n: int) -> object:
+        inner = {"text": sometimes(f"{n:07}"), "down": sometimes(-n)}
+        late = n if n > ROWS // 2 else None
+        return sometimes({"tags": [n, ROWS][: n % 3], "b": sometimes(inner), "up": sometimes(n), "late": late})
+
+    table = pa.table({"a": list(map(struct_of, range(ROWS))), "id": range(ROWS)})
+    low, high = rng.randrange(1000, 9000), rng.randrange(ROWS // 2, ROWS - 100)
+    condition = FIELD_CONDITIONS[number % len(FIELD_CONDITIONS)].replace("LOW", str(low)).replace("HIGH", str(high))
+    query = f"--where={condition} " + rng.choice(["", "--select=id", "--by=id%3 --reduce=n=count(*),s=sum(a.up*0.1)"])
+    found = rows_of(trial, files_of(rng, table, rng.choice([1, 3]), "parquet"), query)
+    expected = rows_of(trial, files_of(rng, table, 1, "arrow"), query)
+    require(bool(expected) and found == expected, f"statistics change the result of {query}")
+
+
+def ordered_input(trial: Trial, seed: str) -> None:
+    """A table that is stored in the order of its key, or in the opposite one, gives the rows of a shuffled table."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    ties, descends = rng.choice([1, 7]), number % 4 == 3
+    xs = [rng.random() if rng.random() < 0.9 else None for _ in range(ROWS)]
+    table = pa.table(
+        {"id": range(ROWS), "k": [n // ties for n in range(ROWS)], "x": xs, "text": [x and str(x) for x in xs]}
+    )
+    # Rows that tie stay in their order.
+    starts = rng.sample(range(0, ROWS, ties), len(range(0, ROWS, ties)))
+    shuffled = table.take([n for start in starts for n in range(start, min(start + ties, ROWS))])
+    calls = " ".join(f"--set=w{index}={call}" for index, call in enumerate([*ORDERED_CALLS, "rank()"]))
+    query, (count, on_cluster) = f"{calls} --order-by=k{':desc' * descends}", LAYOUTS[number % len(LAYOUTS)]
+    found = rows_of(trial, files_of(rng, table, count, "parquet"), query, on_cluster)
+    require(
+        found == rows_of(trial, files_of(rng, shuffled, 1, "parquet"), query), "the stored order changes the result"
+    )
+    lagged = [None] * 5000 + [row["x"] for row in found[:-5000]]
+    require([row["w1"] for row in found] == lagged, "lag differs from its definition")
+
+
 CHECKS = {
+    field_pruning: len(FIELD_CONDITIONS),
+    ordered_input: 4,
     latest_rows: len(SELECTIONS) * len(LAYOUTS),
     tied_rows: len(TIED_KEYS),
     large_limit: 2,
