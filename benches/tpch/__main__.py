@@ -10,11 +10,12 @@
     python3 benches/tpch variations  fourteen jobs on 4 million orders, with other writers, codecs and keys
     python3 benches/tpch texts       six jobs on those orders whose keys, aggregates or output are text
     python3 benches/tpch keys        six jobs on the trips and the orders with many groups in random order
-    python3 benches/tpch windows     nine jobs on the orders with window functions
+    python3 benches/tpch windows     ten jobs on the orders with window functions
     python3 benches/tpch lookups     six jobs on the orders with a lookup
     python3 benches/tpch dialects    one job on CSV with NA for nulls, without a header, and compressed
     python3 benches/tpch wide        five jobs on wide decimals, unsigned ints and INT96 timestamps
-    python3 benches/tpch layouts     six jobs on the orders with nested columns, other encodings, and in 200 files
+    python3 benches/tpch layouts     seven jobs on the orders with nested columns, other encodings, and in 200 files
+    python3 benches/tpch columns     seven jobs on tables of 200 and 300 columns
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
 time includes its start; the peers run in this process. Each time is the best of several turns.
@@ -33,6 +34,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+import columns
 import dialects
 import jobs
 import keys
@@ -54,7 +56,7 @@ TOLERANCE = 1e-9
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     suites = ["tpch", "filters", "h2o", "floats", "trips", "files"]
-    suites += ["variations", "texts", "keys", "windows", "lookups", "dialects", "wide", "layouts"]
+    suites += ["variations", "texts", "keys", "windows", "lookups", "dialects", "wide", "layouts", "columns"]
     parser.add_argument("suite", choices=suites)
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
@@ -122,7 +124,9 @@ def suite() -> list[jobs.Job]:
         every = wide.wide(generated("wide", lambda data: wide.write_table(data, orders)), polars)
     elif args.suite == "layouts":
         orders = order_tables() / "duckdb.parquet"
-        every = layouts.layouts(generated("order-layouts", lambda data: layouts.write_tables(data, orders)), polars)
+        every = layouts.layouts(generated("nested-layouts", lambda data: layouts.write_tables(data, orders)), polars)
+    elif args.suite == "columns":
+        every = columns.columns(generated("columns", lambda data: columns.write_tables(data, polars)), polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():

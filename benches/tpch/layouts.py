@@ -1,5 +1,6 @@
 """Jobs on the orders of `variations.py` with nested columns, in the encodings of version 2, and in many files."""
 
+from datetime import date
 from itertools import pairwise
 from pathlib import Path
 
@@ -11,7 +12,7 @@ FILES = 200
 
 
 def write_tables(data: Path, orders: Path) -> None:
-    columns = "id, placed, {'city': city, 'shop': shop} as seller, {'weight': weight, 'units': units} as item"
+    columns = "id, {'city': city, 'shop': shop} as seller, {'weight': weight, 'units': units, 'placed': placed} as item"
     duckdb.sql(f"copy (select {columns}, [region, email] as tags from '{orders}') to '{data}/nested.parquet'")
     duckdb.sql(f"copy (from '{orders}') to '{data}/v2.parquet' (parquet_version v2)")
     table = pq.read_table(orders)
@@ -32,6 +33,18 @@ def layouts(data: Path, pl: Polars) -> list[Job]:
             f"select seller.city, mean(item.weight) from {nested.sql} group by 1 order by 1",
             nested.frame.group_by(c.seller.struct["city"]).agg(weight.mean()).sort("city", nulls_last=True),
             "seller.city,item.weight",
+        ),
+        Job(
+            "a range of a struct field",
+            nested.path,
+            ["--where", 'item.placed >= "2024-09-01"', "--by", "seller.city", "--reduce", "mean(item.weight)"],
+            f"select seller.city, mean(item.weight) from {nested.sql} where item.placed >= '2024-09-01' "
+            "group by 1 order by 1",
+            nested.frame.filter(c.item.struct["placed"] >= date(2024, 9, 1))
+            .group_by(c.seller.struct["city"])
+            .agg(weight.mean())
+            .sort("city", nulls_last=True),
+            "seller.city,item.weight,item.placed",
         ),
         Job(
             "a few rows with structs and lists",

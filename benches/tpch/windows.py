@@ -30,6 +30,13 @@ def windows(order_file: Path, pl: Polars) -> list[Job]:
         c.weight.cum_sum().over(order_by=["customer", "id"]),
         "weight,customer",
     )
+    by_date = column(
+        "running sum in the stored order",
+        "cumsum(weight, region)",
+        f"sum(weight) over (partition by region order by placed, id {running})",
+        c.weight.cum_sum().over("region", order_by=["placed", "id"]),
+        "weight,region,placed",
+    )
     return [
         column("differences", "weight - lag(weight)", "weight - lag(weight) over ()", c.weight.diff(), "weight"),
         total("largest difference", "weight - lag(weight)", "weight - lag(weight) over ()", c.weight.diff(), "weight"),
@@ -67,5 +74,12 @@ def windows(order_file: Path, pl: Polars) -> list[Job]:
             in_order,
             arguments=[*in_order.arguments, "--order-by", "customer"],
             frame=orders.frame.sort("customer", maintain_order=True).select("id", value=c.weight.cum_sum()),
+        ),
+        replace(
+            by_date,
+            arguments=[*by_date.arguments, "--order-by", "placed"],
+            frame=orders.frame.sort("placed", maintain_order=True).select(
+                "id", value=c.weight.cum_sum().over("region")
+            ),
         ),
     ]
