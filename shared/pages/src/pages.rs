@@ -135,7 +135,7 @@ pub struct CheckedPages {
     split: Vec<(u64, u64, u64)>,
     /// The number of rows that the shard reads from the start of the row group on, if it is known.
     shard_rows: Option<u64>,
-    /// Whether so few rows are selected that another shard will hardly need the `split` pages.
+    /// Whether so few rows are selected that another shard will hardly need the `split` pages, unless it lies within one.
     pub(super) is_sparse: bool,
     /// The column's maximum repetition level and maximum definition level.
     levels: [i16; 2],
@@ -378,9 +378,9 @@ impl CheckedPages {
         // A small uncompressed page is as fast to read a second time, and one that is not from a file may keep the whole input
         // of a shard in memory.
         let is_large = bytes >= KEPT_BYTES_MIN || (!facts.is_data && self.has_large_dictionary);
-        let is_worth_keeping = u64::from(facts.size) < bytes
-            || ((is_large || self.spans_shards(own_rows + other_rows)) && self.file().is_some());
-        let other_rows = if self.is_sparse { 0 } else { other_rows };
+        let spans_shards = self.spans_shards(own_rows + other_rows);
+        let is_worth_keeping = u64::from(facts.size) < bytes || ((is_large || spans_shards) && self.file().is_some());
+        let other_rows = if self.is_sparse && !(spans_shards && facts.is_data) { 0 } else { other_rows };
         let rows_left = if is_large { u64::MAX } else { other_rows };
         let kept_rows = if rows_left > 0 && is_worth_keeping { self.rows_served_by(facts) } else { None };
         let read = || {

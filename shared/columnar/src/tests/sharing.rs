@@ -130,11 +130,14 @@ fn shards_of_a_wide_table_read_each_page_once() {
     let file = ColumnarFile::open(TableFormat::Parquet, Source::Ranges(source.clone())).unwrap();
     let (memory, kept) = (RunMemory::new(ByteBudget::new("none", u64::MAX)), Arc::default());
     source.1.lock().clear();
-    for (first, whole_blocks) in (0..BLOCKS).map(|block| (block * BLOCK_ROWS, block % 2 == 0)) {
-        let (rows, decode) = (first..first + BLOCK_ROWS, Decode::All);
-        let request = RowsRequest { wanted: &[], decode, kept: None, whole_blocks, rows, predicates: &[] };
-        let batch = file.read(&schema, request, &memory, &kept).unwrap().next_block(&mut Block::default()).unwrap();
-        assert!(batch.unwrap().columns() == table.slice(first as usize, BLOCK_ROWS as usize).columns());
+    for (first, selects_one) in (0..BLOCKS).map(|block| (block * BLOCK_ROWS, block % 2 == 0)) {
+        let (rows, decode) = (first..first + BLOCK_ROWS, Decode::Selected);
+        let request = RowsRequest { wanted: &[], decode, kept: None, whole_blocks: false, rows, predicates: &[] };
+        let mut reader = file.read(&schema, request, &memory, &kept).unwrap();
+        reader.next_block(&mut Block::default()).unwrap();
+        let (offsets, len) = if selects_one { (Some(&[0][..]), 1) } else { (None, BLOCK_ROWS as usize) };
+        let batch = reader.read_selected(offsets).unwrap().unwrap().remove(0);
+        assert!(batch.columns() == table.slice(first as usize, len).columns());
     }
     assert_eq!(source.1.lock().len(), COLUMNS as usize);
     assert_eq!(memory.budget().used(), 0);
