@@ -1,4 +1,4 @@
-"""Tables with so many columns that their scans keep no buffers."""
+"""Tables of more than 128 columns, whose scans keep no buffers."""
 
 from random import Random
 
