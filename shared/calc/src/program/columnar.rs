@@ -170,7 +170,8 @@ impl<'a> ColumnarRows<'a> {
         let spec = &*prepared.spec;
         let mut request = prepared.rows_request(range.clone());
         let drops_duplicates = spec.unique.is_some() || prepared.unique_columns.is_some();
-        if drops_duplicates || prepared.filter.is_some() || prepared.threshold_rows().is_some() {
+        let has_condition = prepared.formulas.as_ref().is_some_and(|set| set.condition.is_some());
+        if drops_duplicates || has_condition || prepared.threshold_rows().is_some() {
             request.decode = request.decode.deferred();
         }
         let decoded = request.columns(schema);

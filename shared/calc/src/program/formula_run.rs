@@ -224,11 +224,13 @@ impl<'a> FormulaRun<'a> {
         }
     }
 
-    /// Returns the selected rows of the last block, if the job has `unique`.
-    pub(super) fn unique_rows(&self) -> Option<Vec<u32>> {
-        let mut rows = Vec::new();
-        quipu_kernel::columns::offsets_of(self.set.unique.and(self.selected.as_ref())?, &mut rows);
-        Some(rows)
+    /// Returns the rows of the last block that the condition and `unique` have kept. `None` stands for all rows.
+    pub(super) fn selected_rows(&self) -> Option<Vec<u32>> {
+        let (mut rows, selected) = (Vec::new(), self.selected.as_ref()?);
+        (self.set.unique.is_some() || self.set.condition.is_some()).then(|| {
+            quipu_kernel::columns::offsets_of(selected, &mut rows);
+            rows
+        })
     }
 
     /// Returns whether evaluating `block`, which had `len` rows before any filter, would only drop duplicates.

@@ -617,7 +617,7 @@ impl<'a> Shard<'a> {
             self.formulas.add_earlier_errors(unreadable);
             // Check for interruption before using the values, which are incomplete if evaluation was interrupted.
             self.task.control.check()?;
-            let kept = self.without_duplicates(&mut rows, (&block, &values), own.offsets)?;
+            let kept = self.remaining_rows(&mut rows, (&block, &values), own.offsets)?;
             let kept = kept.filter(|kept| kept.len() < block.len);
             let narrowed = kept.map(|kept| narrow((&mut block, &mut values), own.offsets, &kept));
             own.offsets = narrowed.as_deref().or(own.offsets);
@@ -700,9 +700,9 @@ impl<'a> Shard<'a> {
         Ok(())
     }
 
-    /// Returns the rows of a block that are not known to be duplicates, so that only those are decoded and rendered.
-    /// `None` stands for all rows.
-    fn without_duplicates(
+    /// Returns the rows of an evaluated block that the condition keeps and that are not known to be duplicates, so that
+    /// only those are decoded and rendered. `None` stands for all rows.
+    fn remaining_rows(
         &mut self,
         rows: &mut dyn Rows,
         (block, values): (&Block, &[Values]),
@@ -714,7 +714,7 @@ impl<'a> Shard<'a> {
         self.duplicates.take_if(|search| !search.is_worthwhile());
         match &mut self.duplicates {
             Some(search) => search.candidates(rows, (block, values), offsets),
-            None => Ok(self.formulas.unique_rows()),
+            None => Ok(self.formulas.selected_rows()),
         }
     }
 
