@@ -79,7 +79,7 @@ impl JobProgram {
 /// Returns the warning for a computed column that a typed output format has to write as text.
 pub fn stringified_note(name: &str) -> String {
     format!(
-        "{name:.80} is output as text, because its type or decimal places depend on the row; write round(dec(..), 2), \
+        "{name:.80} is output as text, because it has no fixed type or decimal places; write round(dec(..), 2), \
          float(..) or str(..) around it"
     )
 }
