@@ -9,6 +9,7 @@ use super::kernels;
 use super::lanes::Mask;
 use serde::Deserializer;
 use serde::{Deserialize, Serialize};
+use std::hint::select_unpredictable;
 
 /// The nine leading bits of the mantissa choose the bucket.
 const MANTISSA_BITS_KEPT: u32 = 9;
@@ -29,6 +30,7 @@ const PAGE: usize = BUCKETS_PER_OCTAVE as usize;
 #[derive(Clone, Debug, Default)]
 struct Buckets {
     pages: Vec<Option<Box<[u64; PAGE]>>>,
+    allocated_pages: usize,
 }
 
 impl PartialEq for Buckets {
@@ -45,6 +47,7 @@ impl Buckets {
         if self.pages.len() <= page {
             self.pages.resize(page + 1, None);
         }
+        self.allocated_pages += usize::from(self.pages[page].is_none());
         &mut self.pages[page].get_or_insert_with(|| Box::new([0; PAGE]))[bucket % PAGE]
     }
 
@@ -135,17 +138,14 @@ pub(super) struct SketchRepr {
 
 impl Sketch {
     pub(super) fn memory_bytes(&self) -> usize {
-        let pages = |buckets: &Buckets| buckets.pages.iter().flatten().count() * size_of::<[u64; PAGE]>();
-        pages(&self.negative)
-            + pages(&self.positive)
-            + size_of_val(&*self.negative.pages)
-            + size_of_val(&*self.positive.pages)
+        let bytes = |own: &Buckets| own.allocated_pages * size_of::<[u64; PAGE]>() + size_of_val(&*own.pages);
+        bytes(&self.negative) + bytes(&self.positive)
     }
 
     pub(super) fn push<M: Mask>(&mut self, values: &[f64], mask: M) {
-        for (i, x) in values.iter().enumerate() {
+        for (x, i) in values.iter().zip(0_usize..) {
             let bits = x.to_bits();
-            let buckets = if bits >> 63 == 0 { &mut self.positive } else { &mut self.negative };
+            let buckets = select_unpredictable(bits >> 63 == 0, &mut self.positive, &mut self.negative);
             // Take the fast path if the value is a normal float whose page of counters is already allocated, which is
             // nearly always the case.
             let key = (bits & (u64::MAX >> 1)) >> SHIFT;

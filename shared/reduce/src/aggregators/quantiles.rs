@@ -34,6 +34,8 @@ const BATCH: usize = 1_024;
 /// quantiles fit in a partial.
 const WINDOW_VALUES_MAX: usize = 16_384;
 const BITS_PER_PASS: u32 = 15;
+/// The number of values that are compared with a [`RankWindow`] together. Most such chunks have no value in it.
+const CHUNK_VALUES: usize = 32;
 
 /// A quantile's probability and interpolation method.
 type QuantileSpec = (f64, QuantileMethod);
@@ -198,6 +200,22 @@ impl RankWindow {
     }
 }
 
+/// Like [`RankWindow::add`] for each value.
+#[multiversion::multiversion(targets("x86_64+avx2"))]
+fn add_chunks(window: &mut RankWindow, chunks: &[[f64; CHUNK_VALUES]]) {
+    let (first, last) = (window.range.first, window.range.last());
+    for chunk in chunks {
+        let (below, above) = chunk.iter().map(|x| bits_of(*x)).fold((0_u64, 0_u64), |(below, above), bits| {
+            (below.wrapping_add((bits < first).into()), above.wrapping_add((bits > last).into()))
+        });
+        if below + above == CHUNK_VALUES as u64 {
+            window.below = window.below.wrapping_add(below);
+        } else {
+            chunk.iter().for_each(|x| window.add(bits_of(*x)));
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct QuantileAggregator {
     pub(super) exact: bool,
@@ -219,14 +237,18 @@ pub(super) struct QuantileState {
 
 impl QuantileState {
     #[inline(always)]
-    fn push(&mut self, values: impl ExactSizeIterator<Item = f64> + Clone) {
+    fn push(&mut self, values: &[f64]) {
         self.count += values.len() as u64;
         if self.windows.is_empty() {
-            self.values.extend(values.clone());
+            self.values.extend_from_slice(values);
             self.bound();
         }
+        let (chunks, rest) = values.as_chunks();
         for window in &mut self.windows {
-            values.clone().for_each(|x| window.add(bits_of(x)));
+            if !chunks.is_empty() {
+                add_chunks(window, chunks);
+            }
+            rest.iter().for_each(|x| window.add(bits_of(*x)));
         }
     }
 
@@ -311,7 +333,7 @@ impl Aggregator for QuantileAggregator {
 
     #[inline(always)]
     fn add(&self, state: &mut QuantileState, rows: &AggregateRows<'_>, row: usize) {
-        state.push(std::iter::once(Numeric::at(rows.values, row).float()));
+        state.push(&[Numeric::at(rows.values, row).float()]);
     }
 
     fn words(&self, column: &Column) -> Option<Vec<u64>> {
@@ -324,7 +346,7 @@ impl Aggregator for QuantileAggregator {
     }
 
     fn add_words(&self, state: &mut QuantileState, words: &[u64]) {
-        state.push(words.iter().map(|word| f64::from_bits(*word)));
+        state.push(bytemuck::cast_slice(words));
     }
 
     #[inline(always)]
@@ -346,7 +368,7 @@ impl Aggregator for QuantileAggregator {
 
     fn add_all(&self, state: &mut QuantileState, column: &Column) -> bool {
         let Column::Float(floats) = column else { return false };
-        state.push(floats.iter().copied());
+        state.push(floats);
         true
     }
 

@@ -148,6 +148,10 @@ impl<L: Aggregator> AggregatorStates<L> {
             return;
         }
         self.make_states();
+        // Unlike a hash table, such a state takes many words faster than each one.
+        if L::WORDS_KEPT.is_some() && self.groups == 1 {
+            return self.change(0, |aggregator, state| aggregator.add_words(state, words));
+        }
         let ahead = self.groups_ahead(groups);
         for ((group, word), row) in groups.iter().zip(words).zip(0_usize..) {
             if let Some(group) = ahead.get(row) {

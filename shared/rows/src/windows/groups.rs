@@ -1,138 +1,110 @@
 //! Numbers the groups of a scan in the order of their first rows.
 
 use super::{group_keys, key_column};
-use crate::sort::KeyList;
-use arrow_array::cast::AsArray;
-use arrow_array::types::Int64Type;
-use arrow_array::{Array, RecordBatch, StringArray};
-use arrow_schema::ArrowError;
-use foldhash::fast::RandomState;
-use hashbrown::HashTable;
+use arrow_array::{Array, ArrayRef, RecordBatch};
+use arrow_schema::{ArrowError, DataType, TimeUnit};
+use quipu_calc::reduce::{KeyColumn, KeyNumbers};
+use quipu_calc::render::column_of_array;
 use quipu_calc::windows::WindowScan;
-use std::hash::BuildHasher;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Column, RowState};
 
-/// The memory overhead in bytes of one group, excluding the group's key.
-const GROUP_BYTES: usize = 48;
-/// The number of recently seen int keys that are found without hashing.
-const RECENT_INTS: usize = 4096;
-/// A key that is shorter than this is stored in its entry of the hash table.
-const INLINE_BYTES: usize = 16;
-/// The key of null, which is neither an int nor UTF-8.
-const NULL: &[u8] = &[0xff];
+const BLOCK: usize = BLOCK_ROWS as usize;
 
 #[derive(Default)]
 pub(super) struct ScanGroups {
-    hasher: RandomState,
-    /// The groups with short keys. Each key is followed by a set bit, which marks its length.
-    short: HashTable<([u8; INLINE_BYTES], u32)>,
-    /// For each other group, the hash of its key, the key's index in `keys`, and the group's number.
-    long: HashTable<(u64, u32, u32)>,
-    keys: KeyList,
-    /// A direct-mapped cache of int keys with their groups.
-    recent: Vec<(i64, u32)>,
-    bytes: usize,
+    keys: KeyNumbers,
+    /// The group of each number in `keys`, which does not number the new keys of a block in row order.
+    groups: Vec<u32>,
+    /// Whether some group differs from its key's number.
+    is_renumbered: bool,
+}
+
+/// Returns whether the values of a key of this type are distinct as a [`Column`], and short there.
+fn suits_column(ty: &DataType) -> bool {
+    use DataType as T;
+    matches!(ty, T::Boolean | T::Int64 | T::Float64 | T::Date32 | T::Timestamp(TimeUnit::Microsecond, _) | T::Utf8)
+}
+
+/// Returns the values and the null flags of a key whose type [suits](suits_column).
+fn column_of(key: &ArrayRef) -> (Column, Option<Vec<bool>>) {
+    let nulls = key.nulls().filter(|valid| valid.null_count() > 0).map(|valid| {
+        let mut nulls = vec![false; valid.len()];
+        (!valid.inner()).set_indices().for_each(|row| nulls[row] = true);
+        nulls
+    });
+    (column_of_array(key).expect("the type suits a column"), nulls)
 }
 
 impl ScanGroups {
     pub(super) fn len(&self) -> usize {
-        self.short.len() + self.long.len()
+        self.groups.len()
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.bytes
+        self.keys.memory_bytes() + size_of_val(&*self.groups)
     }
 
     /// Returns the group of each row, adding any new groups.
     pub(super) fn numbers(&mut self, scan: &WindowScan, batch: &RecordBatch) -> Result<Vec<u32>, ArrowError> {
         if scan.keys.is_empty() {
-            return Ok(vec![self.number(NULL); batch.num_rows()]);
+            self.groups.resize(1, 0);
+            return Ok(vec![0; batch.num_rows()]);
         }
-        if scan.keys.len() == 1 {
-            let column = key_column(scan, batch, scan.keys.start);
-            if let Some(texts) = column.as_string_opt::<i32>() {
-                return Ok(self.text_numbers(texts));
-            }
-            if let Some(ints) = column.as_primitive_opt::<Int64Type>() {
-                // A slot starts with a key that belongs to another slot, and so matches nothing.
-                self.recent.extend((self.recent.len()..RECENT_INTS).map(|slot| (slot as i64 + 1, 0)));
-                if column.null_count() == 0 {
-                    return Ok(ints.values().iter().map(|int| self.int_number(*int)).collect());
+        if scan.keys.clone().all(|index| suits_column(batch.column(index).data_type())) {
+            return Ok(self.numbers_of(&Vec::from_iter(scan.keys.clone().map(|index| key_column(scan, batch, index)))));
+        }
+        let numbers = group_keys(scan, batch)?.iter().map(|key| self.keys.number_of_encoded(key.data())).collect();
+        Ok(self.in_row_order(numbers))
+    }
+
+    fn numbers_of(&mut self, keys: &[ArrayRef]) -> Vec<u32> {
+        let (rows, mut all) = (keys[0].len(), Vec::with_capacity(keys[0].len()));
+        for first in (0..rows).step_by(BLOCK) {
+            let len = BLOCK.min(rows - first);
+            let columns = Vec::from_iter(keys.iter().map(|key| column_of(&key.slice(first, len))));
+            let keys = columns.iter().map(|(column, nulls)| KeyColumn { column, nulls: nulls.as_deref() });
+            let numbers = self.keys.numbers(&Vec::from_iter(keys), &[RowState::Valid; BLOCK][..len]);
+            all.extend(self.in_row_order(numbers));
+        }
+        all
+    }
+
+    /// Converts the latest numbers from `keys` to groups.
+    fn in_row_order(&mut self, mut numbers: Vec<u32>) -> Vec<u32> {
+        let known = self.groups.len() as u32;
+        if self.keys.count() > self.groups.len() {
+            self.groups.resize(self.keys.count(), u32::MAX);
+            let mut next = known;
+            for number in numbers.iter().filter(|number| **number >= known) {
+                let group = &mut self.groups[*number as usize];
+                if *group == u32::MAX {
+                    self.is_renumbered |= *number != next;
+                    (*group, next) = (next, next + 1);
                 }
-                let number = |int| if let Some(int) = int { self.int_number(int) } else { self.number(NULL) };
-                return Ok(ints.iter().map(number).collect());
             }
         }
-        Ok(group_keys(scan, batch)?.iter().map(|key| self.number(key.data())).collect())
-    }
-
-    fn text_numbers(&mut self, texts: &StringArray) -> Vec<u32> {
-        let (bytes, nulls) = (texts.value_data(), texts.nulls());
-        let number = |(row, ends): (usize, &[i32])| {
-            if nulls.is_some_and(|nulls| nulls.is_null(row)) {
-                return self.number(NULL);
-            }
-            let (rest, len) = (&bytes[ends[0] as usize..], (ends[1] - ends[0]) as usize);
-            match rest.first_chunk() {
-                Some(head) if len < INLINE_BYTES => self.short_number(u128::from_le_bytes(*head), len),
-                _ => self.number(&rest[..len]),
-            }
-        };
-        texts.value_offsets().windows(2).enumerate().map(number).collect()
-    }
-
-    #[inline(always)]
-    fn int_number(&mut self, key: i64) -> u32 {
-        let slot = key as usize % RECENT_INTS;
-        if self.recent[slot].0 != key {
-            self.recent[slot] = (key, self.short_number(key.cast_unsigned().into(), size_of::<i64>()));
+        if self.is_renumbered {
+            numbers.iter_mut().for_each(|number| *number = self.groups[*number as usize]);
         }
-        self.recent[slot].1
-    }
-
-    /// Returns the group whose key is the lowest `len` bytes of `head`.
-    #[inline(always)]
-    fn short_number(&mut self, head: u128, len: usize) -> u32 {
-        let end = 1_u128 << (8 * len);
-        let key = head & end.wrapping_sub(1) | end;
-        match self.short.find(self.hasher.hash_one(key), |(own, _)| u128::from_le_bytes(*own) == key) {
-            Some((_, group)) => *group,
-            None => self.add_short(key, len),
-        }
-    }
-
-    #[inline(never)]
-    fn add_short(&mut self, key: u128, len: usize) -> u32 {
-        let entry = (key.to_le_bytes(), self.next_number(len));
-        let hash = |(own, _): &(_, u32)| self.hasher.hash_one(u128::from_le_bytes(*own));
-        self.short.insert_unique(hash(&entry), entry, hash);
-        entry.1
-    }
-
-    fn number(&mut self, key: &[u8]) -> u32 {
-        if key.len() < INLINE_BYTES {
-            return self.short_number(key.iter().rfold(0, |head, byte| head << 8 | u128::from(*byte)), key.len());
-        }
-        let hash = self.hasher.hash_one(key);
-        if let Some((.., group)) = self.long.find(hash, |(own, index, _)| *own == hash && self.keys.get(*index) == key)
-        {
-            return *group;
-        }
-        let group = self.next_number(key.len());
-        self.long.insert_unique(hash, (hash, self.long.len() as u32, group), |(own, ..)| *own);
-        self.keys.push(key);
-        group
-    }
-
-    /// Counts the memory of a group that is about to be added, and returns its number.
-    fn next_number(&mut self, key_bytes: usize) -> u32 {
-        self.bytes += GROUP_BYTES + key_bytes;
-        u32::try_from(self.len()).expect("the groups of a partition fit in memory")
+        numbers
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use arrow_array::{Int64Array, StringArray};
+    use std::hash::Hash;
+    use std::sync::Arc;
+
+    fn numbered_by_first_row<T: Hash + Eq>(keys: impl Iterator<Item = T>) -> Vec<u32> {
+        let mut numbers = std::collections::HashMap::new();
+        Vec::from_iter(keys.map(|key| {
+            let next = numbers.len() as u32;
+            *numbers.entry(key).or_insert(next)
+        }))
+    }
 
     #[test]
     fn short_and_long_strings_are_numbered_by_first_row() {
@@ -143,11 +115,18 @@ mod tests {
             _ => Some(format!("é{:1$}", row % 1_001, 11 + row % 5)),
         };
         let texts = StringArray::from_iter((0..30_000).map(text).chain([text(3)])).slice(3, 29_998);
-        let mut numbers = std::collections::HashMap::new();
-        let expected = Vec::from_iter(texts.iter().map(|text| {
-            let next = numbers.len() as u32;
-            *numbers.entry(text).or_insert(next)
-        }));
-        assert_eq!(ScanGroups::default().text_numbers(&texts), expected);
+        let expected = numbered_by_first_row(texts.iter());
+        assert_eq!(ScanGroups::default().numbers_of(&[Arc::new(texts)]), expected);
+    }
+
+    #[test]
+    fn pairs_of_ints_are_numbered_by_first_row() {
+        for step in [1, 1_000, i64::MAX / 2_000] {
+            let ints =
+                |modulus: i64| (0..20_000).map(move |row| (row % 11 > 0).then_some(row * 7_919 % modulus * step));
+            let keys = [3, 1_999].map(|modulus| Arc::new(Int64Array::from_iter(ints(modulus))) as ArrayRef);
+            let expected = numbered_by_first_row(ints(3).zip(ints(1_999)));
+            assert_eq!(ScanGroups::default().numbers_of(&keys), expected, "step {step}");
+        }
     }
 }

@@ -28,8 +28,10 @@ pub fn column_of_array(array: &dyn Array) -> Option<Column> {
         DataType::Utf8 => {
             let texts = array.as_string::<i32>();
             let offsets = texts.value_offsets();
-            let mut list = TextList::with_capacity(texts.len(), (offsets[texts.len()] - offsets[0]) as usize);
-            texts.iter().for_each(|text| list.push(text.unwrap_or_default()));
+            let (first, mut list) = (offsets[0] as usize, TextList::default());
+            let spans = offsets.windows(2).map(|ends| (ends[0] as usize - first, ends[1] as usize - first));
+            let all = str::from_utf8(&texts.value_data()[first..offsets[texts.len()] as usize]).ok()?;
+            list.extend_from_spans(all, &Vec::from_iter(spans));
             Column::String(Texts::Plain(list))
         }
         _ => return None,

@@ -82,7 +82,7 @@ fn ranked(mut first: u64, bins: impl Iterator<Item = Bin>) -> Vec<(Range<u64>, B
 impl IntervalState {
     fn push(&mut self, values: &[f64]) {
         if self.depth == 0 {
-            return self.all.push(values.iter().copied());
+            return self.all.push(values);
         }
         self.all.count += values.len() as u64;
         for zone in &mut self.zones {

@@ -51,7 +51,7 @@ impl TailSum {
 
 impl ShortfallState {
     fn push(&mut self, values: &[f64]) {
-        self.quantile.push(values.iter().copied());
+        self.quantile.push(values);
         if let Some(window) = self.quantile.windows.first() {
             self.above.add_above(window.range.last(), values.iter().map(|x| bits_of(*x)));
         }
