@@ -96,7 +96,7 @@ impl<T: WindowValue> RunningKernel<T> {
     /// Replaces each of `values` by the aggregate of the window that ends with it. `groups` holds each row's group, and
     /// `count` is the total number of groups.
     pub(super) fn run(&mut self, call: &WindowCall, values: &mut [Folded<T>], groups: &[u32], count: usize) {
-        use WindowFunction::{Lag, Lead, Max, Mean, Min, Sum};
+        use WindowFunction::{FillForward, Lag, Lead, Max, Mean, Min, Sum};
         let (Self { prefixes, windows, capacity }, WindowCall { function, rows, .. }) = (&mut *self, call);
         let (function, rows) = (*function, *rows);
         prefixes.resize_with(count, Folded::default);
@@ -114,6 +114,12 @@ impl<T: WindowValue> RunningKernel<T> {
                     }
                 }
             }
+            (_, usize::MAX) if count == 1 => match function {
+                Min => accumulate_all(Min, &mut prefixes[0], values),
+                Max => accumulate_all(Max, &mut prefixes[0], values),
+                FillForward => accumulate_all(FillForward, &mut prefixes[0], values),
+                _ => accumulate_all(Sum, &mut prefixes[0], values),
+            },
             (_, usize::MAX) => all.for_each(|(value, group)| accumulate(function, &mut prefixes[group], value)),
             _ => {
                 windows.resize_with(count, GroupWindow::default);
@@ -219,6 +225,14 @@ impl RunningKernel<i128> {
 fn accumulate<T: WindowValue>(function: WindowFunction, prefix: &mut Folded<T>, value: &mut Folded<T>) {
     let both = combine(function, prefix, value);
     (*prefix, *value) = (both.clone(), both);
+}
+
+/// Like [`accumulate`] for the values of one group, whose aggregate stays in registers.
+#[inline(always)]
+fn accumulate_all<T: WindowValue>(function: WindowFunction, prefix: &mut Folded<T>, values: &mut [Folded<T>]) {
+    let mut own = std::mem::take(prefix);
+    values.iter_mut().for_each(|value| accumulate(function, &mut own, value));
+    *prefix = own;
 }
 
 /// Combines the aggregates of two consecutive ranges of rows. A minimum or maximum is NaN if either value is, as in

@@ -28,10 +28,8 @@ impl DelayedValues {
     pub(super) fn shift(&mut self, array: &ArrayRef, offset: usize, is_lead: bool) -> Result<ArrayRef, ArrowError> {
         let missing = (offset - self.rows).min(array.len());
         let mut results = vec![new_null_array(array.data_type(), missing)];
-        // A copy, because a slice would keep all arguments of its shard in memory.
-        let own = concat(&[array, &results[0].slice(0, 0)])?;
-        (self.rows, self.bytes) = (self.rows + own.len(), self.bytes + part_bytes(&own));
-        self.parts.push_back(own);
+        (self.rows, self.bytes) = (self.rows + array.len(), self.bytes + part_bytes(array));
+        self.parts.push_back(Arc::clone(array));
         while self.rows > offset
             && let Some(part) = self.parts.pop_front()
         {
@@ -44,6 +42,12 @@ impl DelayedValues {
                 (self.rows, self.bytes) = (self.rows + kept, self.bytes + part_bytes(&rest));
                 self.parts.push_front(rest);
             }
+        }
+        if let Some(rest) = self.parts.back_mut() {
+            // A copy, because a slice would keep all arguments of its shard in memory.
+            let copy = concat(&[rest, &rest.slice(0, 0)])?;
+            self.bytes = self.bytes - part_bytes(rest) + part_bytes(&copy);
+            *rest = copy;
         }
         if is_lead {
             results.reverse();
