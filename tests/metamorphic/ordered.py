@@ -55,6 +55,10 @@ COMPUTED_CONDITIONS = [
     "--set=before=lag(id) --where=id>HIGH&&before%2==0",
     "--set=number=row_number() --where=id>HIGH&&number%2==0",
 ]
+# Formulas for a condition to read. The last two can fail, and the last one does.
+TESTED_FORMULAS = ["x*100", "id%97*k", "100%(id%7001)+k"]
+# Options that act on the rows that a condition has kept.
+AFTER_CONDITION = ["", "--select=id,text --limit=50", "--sort=x:desc --limit=30", "--set=y=len(text)", "--unique=k"]
 FIELD_QUERIES = [
     "--let=k=a.b.k --by=k --reduce=x=sum(a.b.x),n=count(a.n)",
     "--where=a.n<30 --set=k=a.b.k --set=x=a.b.x --select=id,k,x",
@@ -239,6 +243,22 @@ def field_pruning(trial: Trial, seed: str) -> None:
     require(bool(expected) and found == expected, f"statistics change the result of {query}")
 
 
+def named_condition(trial: Trial, seed: str) -> None:
+    """A condition that reads a named formula keeps the rows that it keeps if the formula is written out."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    xs = [rng.random() if rng.random() < 0.9 else None for _ in range(ROWS)]
+    table = pa.table(
+        {"id": range(ROWS), "k": [n % 90 for n in range(ROWS)], "x": xs, "text": [x and str(x) for x in xs]}
+    )
+    formula, after = TESTED_FORMULAS[number % len(TESTED_FORMULAS)], AFTER_CONDITION[number % len(AFTER_CONDITION)]
+    (count, on_cluster), test = rng.choice(LAYOUTS), rng.choice([">99", "<1", ">=0"])
+    files = files_of(rng, table, count, rng.choice(["parquet", "parquet", "arrow"]))
+    query = f"{after} --on-error=skip"
+    found = rows_of(trial, files, f"--let=f={formula} --where=f{test} {query}", on_cluster)
+    expected = rows_of(trial, files, f"--where={formula}{test} {query}")
+    require(found == expected, f"naming {formula} changes the result of {test} {query}")
+
+
 def ordered_input(trial: Trial, seed: str) -> None:
     """A table that is stored in the order of its key, or in the opposite one, gives the rows of a shuffled table."""
     rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
@@ -262,6 +282,7 @@ def ordered_input(trial: Trial, seed: str) -> None:
 
 CHECKS = {
     field_pruning: len(FIELD_CONDITIONS),
+    named_condition: len(TESTED_FORMULAS) * len(AFTER_CONDITION),
     ordered_input: 4,
     latest_rows: len(SELECTIONS) * len(LAYOUTS),
     tied_rows: len(TIED_KEYS),

@@ -3,7 +3,7 @@
 use super::datasets::Files;
 use arrow_array::{
     ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int32Array, RecordBatch, StringViewArray,
-    TimestampMillisecondArray, UInt32Array,
+    StructArray, TimestampMillisecondArray, UInt32Array,
 };
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
@@ -20,7 +20,10 @@ const PAGE_ROWS: usize = 500;
 
 /// Returns a table with ascending columns, in which the pages of the row groups in `damaged` are overwritten.
 fn table(statistics: EnabledStatistics, damaged: &[usize]) -> Vec<u8> {
-    let (mut bytes, footer) = written(WriterProperties::builder().set_statistics_enabled(statistics));
+    with_damaged_groups(written(WriterProperties::builder().set_statistics_enabled(statistics)), damaged)
+}
+
+fn with_damaged_groups((mut bytes, footer): (Vec<u8>, ParquetMetaData), damaged: &[usize]) -> Vec<u8> {
     for (start, len) in
         damaged.iter().flat_map(|group| footer.row_group(*group).columns()).map(|chunk| chunk.byte_range())
     {
@@ -70,11 +73,14 @@ fn written(properties: WriterPropertiesBuilder) -> (Vec<u8>, ParquetMetaData) {
         ("at", Arc::new(TimestampMillisecondArray::from_iter_values((0..ROWS).map(|id| i64::from(id) * 1_000)))),
         ("name", Arc::new(StringViewArray::from_iter_values((0..ROWS).map(|id| format!("n{id:05} of a long name"))))),
     ];
-    let batch = RecordBatch::try_from_iter(columns).unwrap();
+    file_of(&RecordBatch::try_from_iter(columns).unwrap(), properties)
+}
+
+fn file_of(batch: &RecordBatch, properties: WriterPropertiesBuilder) -> (Vec<u8>, ParquetMetaData) {
     let properties = properties.set_max_row_group_row_count(Some(GROUP_ROWS));
     let mut bytes = Vec::new();
     let mut writer = ArrowWriter::try_new(&mut bytes, batch.schema(), Some(properties.build())).unwrap();
-    writer.write(&batch).unwrap();
+    writer.write(batch).unwrap();
     let footer = writer.close().unwrap();
     (bytes, footer)
 }
@@ -100,6 +106,29 @@ fn pruned_pages_are_not_read() {
         }
         files.run("map 'x * id' cut.parquet").fails(65);
     }
+}
+
+#[test]
+fn output_pages_of_rows_that_a_computed_condition_rejects_are_not_read() {
+    let files = Files::new(&[]);
+    files.write("whole.parquet", table(EnabledStatistics::None, &[]));
+    files.write("cut.parquet", paged_table(&(8_000..8_500)));
+    // The second formula could overflow, so it is evaluated for every row.
+    for (formula, condition) in [("row_number()", "n > 8100 && n < 8300"), ("row_number() * 3", "n == 24600")] {
+        let run = |file: &str| files.run(&format!("map {file} --set 'n={formula}' --where '{condition}' -O csv")).ok();
+        assert!(run("cut.parquet") == run("whole.parquet"), "{formula}");
+    }
+}
+
+#[test]
+fn row_groups_are_pruned_by_struct_fields() {
+    let ids: ArrayRef = Arc::new(Int32Array::from_iter_values(0..ROWS));
+    let fields = StructArray::try_from(vec![("id", ids)]).unwrap();
+    let batch = RecordBatch::try_from_iter([("a", Arc::new(fields) as ArrayRef)]).unwrap();
+    let files = Files::new(&[]);
+    files.write("cut.parquet", with_damaged_groups(file_of(&batch, WriterProperties::builder()), &[0, 1, 2, 3, 4, 5]));
+    assert_eq!(files.run("map a.id cut.parquet --where 'a.id > 19998' -O plain").ok(), "19999\n");
+    files.run("map a.id cut.parquet -O plain").fails(65);
 }
 
 #[test]

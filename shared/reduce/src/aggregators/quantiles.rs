@@ -440,3 +440,31 @@ impl Aggregator for QuantileAggregator {
         Some((QuantileState { windows, ..QuantileState::default() }, is_wanted))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_fill_a_window_like_single_values() {
+        let values = Vec::from_iter((0..50_001_i32).map(|row| match row % 1_009 {
+            0 => f64::NAN,
+            1 => -0.0,
+            2 => f64::NEG_INFINITY,
+            3 => 1_026.0_f64.next_down(),
+            _ => f64::from(row * 7_919 % 20_001 - 10_000) / 8.0,
+        }));
+        for center in [0.0, -1_024.0, 1_024.0, 3.125] {
+            let written = |chunk_values: usize| {
+                let window = RankWindow { range: BitRange::bucket(center), ..RankWindow::default() };
+                let (mut state, mut bytes) =
+                    (QuantileState { windows: vec![window], ..Default::default() }, Vec::new());
+                values.chunks(chunk_values).for_each(|chunk| state.push(chunk));
+                assert!(!state.windows[0].values.is_empty());
+                state.write(&mut bytes);
+                bytes
+            };
+            assert_eq!(written(4_096), written(1), "around {center}");
+        }
+    }
+}
