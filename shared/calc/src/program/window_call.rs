@@ -126,7 +126,8 @@ impl WindowCall {
             let advice = match function {
                 RowNumber => "write row_number(), or row_number(KEY, ..) for each group".to_owned(),
                 Over => {
-                    "write over(AGGREGATE, KEY, ..) with one aggregate that gives one value, as in over(sum(x), region)"
+                    "write over(AGGREGATE, KEY, ..) with one aggregate that gives one value, as in over(sum(x), region) \
+                     or over(count(*), region)"
                         .to_owned()
                 }
                 _ if has_length => format!(
