@@ -325,12 +325,8 @@ impl<'a> FormulaRun<'a> {
             return Ok(());
         }
         if let Some(name) = &formula.name {
-            let is_named = formula.supplied.as_deref().is_some_and(Supplied::names_errors);
-            // Prefix errors with the formula's name, except for rows that could not be read.
-            for error in errors.iter_mut().filter(|error| !is_named && !error.message.is_empty()) {
-                if block.bad_rows.binary_search_by_key(&error.row, |bad| bad.row).is_err() {
-                    error.message = format!("{name}: {}", error.message);
-                }
+            if !formula.supplied.as_deref().is_some_and(Supplied::names_errors) {
+                label_errors(&mut errors, name, block);
             }
             if on_error != OnError::Null {
                 let selected = self.selected.get_or_insert_with(|| vec![true; block.len]);
@@ -393,6 +389,7 @@ impl<'a> FormulaRun<'a> {
         }
         restore_inputs(&condition.reads, block, values, &mut self.view);
         engine.check_memory()?;
+        label_errors(&mut tested.errors, "--where", block);
         let mut selected = Vec::with_capacity(block.len);
         match &tested.column {
             Column::Boolean(holds) => {
@@ -421,6 +418,15 @@ impl<'a> FormulaRun<'a> {
         let failed = errors.iter().map(|error| (error.row - block.first_row) as usize).collect();
         self.add_errors(errors);
         Ok(failed)
+    }
+}
+
+/// Prefixes the messages of `errors` with `label`, except for rows of `block` that could not be read.
+fn label_errors(errors: &mut [RowError], label: &str, block: &Block) {
+    for error in errors.iter_mut().filter(|error| !error.message.is_empty()) {
+        if block.bad_rows.binary_search_by_key(&error.row, |bad| bad.row).is_err() {
+            error.message = format!("{label}: {}", error.message);
+        }
     }
 }
 
