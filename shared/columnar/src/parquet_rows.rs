@@ -93,7 +93,7 @@ impl ParquetRows {
             source: file.shared_source(),
             metadata: ParquetMetaDataBuilder::new(footer).set_row_groups(groups).build(),
             group_rows,
-            first_row: rows.start,
+            rows: rows.clone(),
             charges: Arc::clone(&charges),
         });
         // Decode text and bytes as views into their pages, which avoids a copy.
@@ -225,8 +225,8 @@ struct GroupWindow {
     metadata: ParquetMetaData,
     /// The rows of each row group within the real file.
     group_rows: Vec<Range<u64>>,
-    /// The first row that is read.
-    first_row: u64,
+    /// The rows that are read.
+    rows: Range<u64>,
     charges: Arc<PageCharges>,
 }
 
@@ -277,8 +277,8 @@ impl RowGroupReader for Group<'_> {
             self.shared_rows.clone(),
             Arc::clone(&self.window.charges),
         )?;
-        let skipped = self.shared_rows.as_ref().map_or(0, |rows| self.window.first_row.saturating_sub(rows.start));
-        Ok(Box::new(pages.skipping(skipped)))
+        let (Some(group), rows) = (&self.shared_rows, &self.window.rows) else { return Ok(Box::new(pages)) };
+        Ok(Box::new(pages.for_rows(rows, group).skipping(rows.start.saturating_sub(group.start))))
     }
 
     fn get_column_bloom_filter(&self, _column: usize) -> Option<&Sbbf> {

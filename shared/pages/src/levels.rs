@@ -59,12 +59,21 @@ pub(super) fn page_records(levels: &[u8], level_max: i16, count: u64) -> Option<
         } else {
             let packed = (head >> 1).saturating_mul(8);
             let end = input.at.saturating_add(packed.saturating_mul(u64::from(width)));
-            for _ in 0..packed.min(count - seen) {
-                if input.take(width)? == 0 {
-                    (longest, record, begun) = (longest.max(record), 0, begun + 1);
+            let run_end = seen + packed.min(count - seen);
+            while seen < run_end {
+                // One bit for each of the next values, which is set if the value begins a record.
+                let len = if width == 1 { (run_end - seen).min(u64::BITS.into()) as u32 } else { 1 };
+                let levels = input.take(len * width)?;
+                let mut starts =
+                    if width == 1 { !levels & (u64::MAX >> (u64::BITS - len)) } else { (levels == 0).into() };
+                let mut counted = 0;
+                while starts != 0 {
+                    let start = starts.trailing_zeros();
+                    (longest, record, begun) = (longest.max(record + u64::from(start - counted)), 0, begun + 1);
+                    (counted, starts) = (start, starts & (starts - 1));
                 }
-                record += 1;
-                seen += 1;
+                record += u64::from(len - counted);
+                seen += u64::from(len);
             }
             input.at = end;
         }
@@ -165,6 +174,16 @@ mod tests {
         // A run of two 1s, a run of three 0s, and eight packed levels of which five are 0.
         let levels = [4, 1, 6, 0, 3, 0b0100_0110];
         assert_eq!([2, 4, 13].map(|count| page_records(&levels, 1, count).unwrap().begun), [0, 2, 8]);
+    }
+
+    #[test]
+    fn records_span_words_of_packed_levels() {
+        for (period, count) in [(1, 200), (3, 199), (63, 128), (64, 129), (70, 200), (300, 65)] {
+            let byte = |at: u64| (0..8).map(|bit| u8::from(!(8 * at + bit).is_multiple_of(period)) << bit).sum();
+            let levels = Vec::from_iter([25 << 1 | 1].into_iter().chain((0..25).map(byte)));
+            let records = page_records(&levels, 1, count).unwrap();
+            assert_eq!((records.begun, records.longest), (count.div_ceil(period), period.min(count)));
+        }
     }
 
     #[test]

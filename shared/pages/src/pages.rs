@@ -218,14 +218,21 @@ impl CheckedPages {
         })
     }
 
-    /// Declares the `rows` of a flat column's chunk that the shard reads, so that the pages which it shares with its
-    /// neighbours are decompressed once.
-    pub fn for_rows(mut self, rows: &Range<u64>) -> Self {
-        let total: u64 = self.ahead.iter().filter(|page| page.is_data).map(|page| u64::from(page.values)).sum();
-        let mut start = 0;
+    /// Declares the `rows` of the file that the shard reads, and those of the chunk's row `group`, so that the pages which it shares with its
+    /// neighbours are decompressed once. The rows of a repeated column's pages are estimated from their values.
+    pub fn for_rows(mut self, rows: &Range<u64>, group: &Range<u64>) -> Self {
+        let rows = rows.start.saturating_sub(group.start)..rows.end.saturating_sub(group.start);
+        let total = group.end - group.start;
+        let values: u64 = self.ahead.iter().filter(|page| page.is_data).map(|page| u64::from(page.values)).sum();
+        let (mut start, mut values_before) = (0, 0);
         self.shard_rows = Some(rows.end - rows.start);
         for page in &self.ahead {
-            let end = if page.is_data { start + u64::from(page.values) } else { total };
+            values_before += if page.is_data { u128::from(page.values) } else { 0 };
+            let end = if page.is_data {
+                (values_before * u128::from(total) / u128::from(values.max(1))) as u64
+            } else {
+                total
+            };
             let own = end.min(rows.end).saturating_sub(start.max(rows.start));
             let bytes_min = if self.spans_shards(end - start) { SPANNING_BYTES_MIN } else { SPLIT_BYTES_MIN };
             if (1..end - start).contains(&own) && page.uncompressed >= bytes_min {

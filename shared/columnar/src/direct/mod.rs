@@ -219,10 +219,16 @@ impl DirectColumn {
                     Arc::clone(&self.charges),
                 )?
                 .sharing(self.latest.clone());
-                let first = self.file.rows_of_group(number).start;
-                let pages =
-                    pages.for_rows(&(self.rows.start.saturating_sub(first)..self.rows.end.saturating_sub(first)));
-                (number, ChunkReader::new(pages, self.storage, self.text_bytes_max, first))
+                let group = self.file.rows_of_group(number);
+                (
+                    number,
+                    ChunkReader::new(
+                        pages.for_rows(&self.rows, &group),
+                        self.storage,
+                        self.text_bytes_max,
+                        group.start,
+                    ),
+                )
             }
         };
         Ok(&mut self.chunk.insert(chunk).1)
