@@ -269,14 +269,34 @@ impl<'a> KeySorter<'a> {
     /// Fills `words` with the next bits in which their keys differ, after `depth` equal bytes. Returns the number of
     /// bytes that those bits cover completely.
     fn load(&self, words: &mut [u64], depth: usize, fields: &mut Vec<BitField>) -> usize {
+        match self.width {
+            // Tied words are in row order, so these are the keys from first to last.
+            Some(width) if words.len() == self.count as usize => self.load_from(words, depth, fields, |_, row| {
+                (row.wrapping_mul(width), row.wrapping_mul(width).wrapping_add(width))
+            }),
+            _ => self.load_from(words, depth, fields, |words, at| {
+                self.prefetch(words.get(at + PREFETCH_ROWS), depth);
+                self.span(words[at])
+            }),
+        }
+    }
+
+    /// Like [`Self::load`], where `span` returns the start and the end of the key of the word at a position.
+    #[inline(always)]
+    fn load_from(
+        &self,
+        words: &mut [u64],
+        depth: usize,
+        fields: &mut Vec<BitField>,
+        span: impl Fn(&[u64], usize) -> (usize, usize),
+    ) -> usize {
         let halves = |start: usize| {
             let own = self.window(start + depth).as_chunks().0;
             (u128::from_ne_bytes(own[0]), u128::from_ne_bytes(own[1]))
         };
         let (model, mut differing, mut shortest) = (halves(self.span(words[0]).0), (0, 0), depth + WINDOW_BYTES);
         for at in 0..words.len() {
-            self.prefetch(words.get(at + PREFETCH_ROWS), depth);
-            let (start, end) = self.span(words[at]);
+            let (start, end) = span(words, at);
             let own = halves(start);
             differing = (differing.0 | own.0 ^ model.0, differing.1 | own.1 ^ model.1);
             shortest = shortest.min(end - start);
@@ -287,8 +307,7 @@ impl<'a> KeySorter<'a> {
         assert!(compared > 0, "no key is a proper prefix of another");
         if !fields.is_empty() {
             for at in 0..words.len() {
-                self.prefetch(words.get(at + PREFETCH_ROWS), depth);
-                let own = self.window(self.span(words[at]).0 + depth);
+                let own = self.window(span(words, at).0 + depth);
                 words[at] = fields.iter().fold(words[at] & self.index_mask, |word, field| word | field.extract(own));
             }
         }
