@@ -3,6 +3,7 @@
 //! A date counts days since 1970-01-01, and a timestamp microseconds since 1970-01-01T00:00:00Z. Both use the proleptic
 //! Gregorian calendar.
 
+use crate::digits::write_padded;
 use std::ops::RangeInclusive;
 
 /// The valid dates: the years 1 to 9999, which every table format can hold.
@@ -65,48 +66,43 @@ pub fn date_of(year: i64, month: i64, day: i64) -> Option<i64> {
 pub fn write_date(out: &mut Vec<u8>, days: i64) {
     let [year, month, day] = civil(days);
     if YEARS.contains(&year) || year == 0 {
-        write_two(out, year / 100);
-        write_two(out, year % 100);
+        write_padded(out, year.cast_unsigned(), 4);
     } else {
         out.extend_from_slice(format!("{year:+05}").as_bytes());
     }
-    out.push(b'-');
-    write_two(out, month);
-    out.push(b'-');
-    write_two(out, day);
+    write_pair(out, b'-', month as u8, day as u8);
 }
 
-/// Appends a number from 0 to 99 as two digits.
-fn write_two(out: &mut Vec<u8>, number: i64) {
-    out.extend_from_slice(&[b'0' + (number / 10) as u8, b'0' + (number % 10) as u8]);
+/// Appends two numbers from 0 to 99, each as `separator` and two digits.
+#[inline(always)]
+fn write_pair(out: &mut Vec<u8>, separator: u8, a: u8, b: u8) {
+    out.extend_from_slice(&[separator, b'0' + a / 10, b'0' + a % 10, separator, b'0' + b / 10, b'0' + b % 10]);
 }
 
 /// Appends `13:05:00`. A non-zero fraction follows, with as many digits as `per_second` has zeros.
 pub fn write_time(out: &mut Vec<u8>, units: i64, per_second: i64) {
-    let (seconds, fraction) = (units / per_second, (units % per_second).abs());
-    let (hours, seconds) = ((seconds / 3600).abs(), (seconds % 3600).abs());
     // A file may hold any number as a time of day.
     out.extend((units < 0).then_some(b'-'));
-    if hours >= 100 {
-        out.extend_from_slice((hours / 100).to_string().as_bytes());
-    }
-    write_two(out, hours % 100);
-    out.push(b':');
-    write_two(out, seconds / 60 % 60);
-    out.push(b':');
-    write_two(out, seconds % 60);
+    write_clock(out, (units / per_second).unsigned_abs(), (units % per_second).unsigned_abs(), per_second);
+}
+
+#[inline(always)]
+fn write_clock(out: &mut Vec<u8>, seconds: u64, fraction: u64, per_second: i64) {
+    write_padded(out, seconds / 3600, 2);
+    write_pair(out, b':', (seconds / 60 % 60) as u8, (seconds % 60) as u8);
     if fraction != 0 {
-        let digits = per_second.ilog10() as usize;
-        out.extend_from_slice(format!(".{fraction:0digits$}").as_bytes());
+        out.push(b'.');
+        write_padded(out, fraction, per_second.ilog10() as usize);
     }
 }
 
 /// Appends `2024-02-29T13:05:00`, followed by `Z` if `utc` is set.
 pub fn write_timestamp(out: &mut Vec<u8>, units: i64, per_second: i64, utc: bool) {
-    let per_day = 86_400 * per_second;
-    write_date(out, units.div_euclid(per_day));
+    const DAY_SECONDS: i64 = 86_400;
+    let (seconds, fraction) = (units.div_euclid(per_second), units.rem_euclid(per_second));
+    write_date(out, seconds.div_euclid(DAY_SECONDS));
     out.push(b'T');
-    write_time(out, units.rem_euclid(per_day), per_second);
+    write_clock(out, seconds.rem_euclid(DAY_SECONDS).cast_unsigned(), fraction.cast_unsigned(), per_second);
     if utc {
         out.push(b'Z');
     }

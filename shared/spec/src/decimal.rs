@@ -116,6 +116,9 @@ impl Decimal {
 
     /// Appends all digits: `-12.50`.
     pub fn write(self, out: &mut Vec<u8>) {
+        if let (Ok(units), ..=WORD_DIGITS) = (i64::try_from(self.units()), usize::from(self.scale)) {
+            return crate::digits::write_units(out, units, self.scale);
+        }
         let mut text = [b'0'; DIGITS_MAX as usize + 2];
         let mut begin = text.len();
         let mut rest = self.units().unsigned_abs();

@@ -58,6 +58,8 @@ pub mod block;
 pub mod calendar;
 pub mod dataset;
 pub mod decimal;
+#[doc(hidden)]
+pub mod digits;
 pub mod error;
 pub mod evaluation;
 pub mod ids;

@@ -5,6 +5,7 @@ mod json;
 mod json_scan;
 
 pub(super) use cells::{is_valid_cell, scalar_of};
+pub(super) use json_scan::{KeyUse, ObjectScanner};
 
 use super::csv_record::FieldBatch;
 use super::{CsvCursor, Field, RECORD_BYTES_MAX, TableError, check_delimiter};

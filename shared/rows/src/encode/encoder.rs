@@ -165,18 +165,17 @@ impl<L: LineEncoder> Encoder for ByLine<L> {
 /// Passes each complete line of `bytes` to `lines`, and keeps the rest in `partial`. This function is not generic, so
 /// that its loop is compiled with this crate's optimisation level.
 fn push_lines(lines: &mut dyn LineEncoder, partial: &mut Vec<u8>, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
-    let mut chunks = bytes.split(|b| *b == b'\n').peekable();
-    while let Some(chunk) = chunks.next() {
-        if chunks.peek().is_none() {
-            partial.extend_from_slice(chunk);
-        } else if partial.is_empty() {
-            lines.line(chunk, out)?;
+    let mut start = 0;
+    for end in memchr::memchr_iter(b'\n', bytes) {
+        let line = &bytes[std::mem::replace(&mut start, end + 1)..end];
+        if partial.is_empty() {
+            lines.line(line, out)?;
         } else {
-            partial.extend_from_slice(chunk);
-            let line = std::mem::take(partial);
-            lines.line(&line, out)?;
+            partial.extend_from_slice(line);
+            lines.line(&std::mem::take(partial), out)?;
         }
     }
+    partial.extend_from_slice(&bytes[start..]);
     Ok(())
 }
 

@@ -16,11 +16,11 @@ const DEPTH_MAX: usize = 8;
 
 /// What a reader needs of the values that have one name.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct KeyUse {
+pub(crate) struct KeyUse {
     /// The index at which the value is stored, if it is wanted.
-    pub(super) slot: Option<usize>,
+    pub(crate) slot: Option<usize>,
     /// The name's number among those in which a wanted value is nested, if it is one.
-    pub(super) outer: Option<usize>,
+    pub(crate) outer: Option<usize>,
 }
 
 /// Returns the use of a dotted name, given whether it is nested. `None` declines the record.
@@ -54,13 +54,13 @@ impl KnownKey {
 }
 
 #[derive(Debug)]
-pub(super) struct ObjectScanner<'a> {
+pub(crate) struct ObjectScanner<'a> {
     bytes: &'a [u8],
     /// The first entry stands for the record itself.
     keys: Vec<KnownKey>,
     key_bytes: usize,
     /// The JSON text of the last record's wanted values, by slot. A missing value is empty.
-    pub(super) values: Vec<Field>,
+    pub(crate) values: Vec<Field>,
     /// The start of the current record.
     start: usize,
     /// The position of the most recent value of each [outer](KeyUse::outer) name.
@@ -68,13 +68,13 @@ pub(super) struct ObjectScanner<'a> {
 }
 
 impl<'a> ObjectScanner<'a> {
-    pub(super) fn new(bytes: &'a [u8], slots: usize, outer_names: usize) -> Self {
+    pub(crate) fn new(bytes: &'a [u8], slots: usize, outer_names: usize) -> Self {
         let (keys, values) = (vec![KnownKey::default()], vec![Field::default(); slots]);
         Self { bytes, keys, key_bytes: 0, values, start: 0, outer_positions: vec![0; outer_names] }
     }
 
     /// Fills `values` from a record, whose encoding is not checked. Returns false if it declines the record.
-    pub(super) fn scan(&mut self, record: &Range<usize>, resolve: Resolve<'_>) -> bool {
+    pub(crate) fn scan(&mut self, record: &Range<usize>, resolve: Resolve<'_>) -> bool {
         self.values.fill(Field::default());
         self.start = record.start;
         self.object(record.start, 0, 0, resolve) == Some(record.end)

@@ -239,22 +239,25 @@ fn continues_number(before: u8, byte: u8) -> bool {
 /// cell that begins with a sign is a negative number. The loop has no branches, so that it is vectorised.
 #[multiversion::multiversion(targets("x86_64+avx2"))]
 fn may_have_formula(records: &[u8], delimiter: u8) -> bool {
-    let Some((&first, rest)) = records.split_first() else { return false };
     let (mut signs, mut minuses, mut texts) = (0_u8, 0_u8, 0_u8);
-    let mut look = |before: u8, byte: u8| {
+    let mut look = |earlier: u8, before: u8, byte: u8| {
         let is_quoted = before == b'"';
         let is_start = (before == delimiter) | (before == b'\n') | is_quoted;
         let is_end = (byte == delimiter) | (byte == b'\n');
         let is_sign = (byte == b'=') | (byte == b'+') | (byte == b'@') | (byte == FULL_WIDTH_LEAD);
-        let is_control = (byte <= b'\r') & (is_quoted | !is_end);
+        let is_opened = is_quoted & ((earlier == delimiter) | (earlier == b'\n') | (earlier == b'\r'));
+        let is_control = (byte <= b'\r') & (is_opened | !is_end);
         let is_minus = is_start & (byte == b'-');
         signs |= u8::from(is_start & (is_sign | is_control));
         minuses |= u8::from(is_minus);
         texts |= u8::from(!(is_minus | (is_end & (before != b'-')) | continues_number(before, byte)));
     };
-    look(b'\n', first);
-    for (&before, &byte) in records.iter().zip(rest) {
-        look(before, byte);
+    let head = Vec::from_iter(b"\n\n".iter().chain(records.iter().take(2)).copied());
+    for bytes in [&head[..], records] {
+        let from = |start: usize| bytes.get(start..).unwrap_or_default();
+        for ((&earlier, &before), &byte) in bytes.iter().zip(from(1)).zip(from(2)) {
+            look(earlier, before, byte);
+        }
     }
     signs != 0 || (minuses & texts != 0 && may_have_text_after_minus(records, delimiter))
 }
@@ -325,5 +328,6 @@ mod tests {
         assert!(!may_have_formula(b"-1,-2.5e-7,,3\n-4,,,\n", b','));
         assert!(!may_have_formula(b"-1,EUR,-2.50\n-3,\"a, b\",-inf\n", b','));
         assert!(!may_have_formula(b"a-b\t\t2026-01-05\tx@y.org\n", b'\t'));
+        assert!(!may_have_formula(b"\"\"\n\"a, b\"\n", b','));
     }
 }

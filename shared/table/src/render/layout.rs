@@ -1,6 +1,7 @@
 //! The columns of an output: inputs and computed values, in any order.
 
 use super::Cell;
+use super::padded::Prefix;
 use quipu_spec::block::{RowState, Values};
 use quipu_spec::job::{TableColumn, TableSchema};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -186,6 +187,7 @@ impl OutputLayout {
 }
 
 /// Returns the value of a formula at a row.
+#[inline]
 pub(super) fn computed(values: &[Values], formula: usize, row: usize) -> Cell<'_> {
     match values.get(formula) {
         Some(values) if values.states.get(row) == Some(&RowState::Valid) => Cell::at(&values.column, row),
@@ -206,12 +208,14 @@ pub fn own_names(schema: &TableSchema) -> Vec<&str> {
 }
 
 /// Returns the text that precedes each value of a JSON object with these keys, such as `{"x":` and `,"y":`.
-pub(super) fn object_keys<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Vec<u8>> {
-    let key = |(index, name): (usize, &str)| {
-        let mut key = vec![if index == 0 { b'{' } else { b',' }];
-        super::write_json_text(&mut key, name);
-        key.push(b':');
-        key
-    };
-    names.enumerate().map(key).collect()
+pub(super) fn object_keys<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Prefix> {
+    names.enumerate().map(|(index, name)| object_key(if index == 0 { b"{" } else { b"," }, name)).collect()
+}
+
+/// Returns the text that precedes the value of one key, after `lead`.
+pub(super) fn object_key(lead: &[u8], name: &str) -> Prefix {
+    let mut key = lead.to_vec();
+    super::write_json_text(&mut key, name);
+    key.push(b':');
+    Prefix::new(key)
 }

@@ -2,21 +2,22 @@
 //!
 //! If the output has the input's format, the input's fields stay as they are, byte for byte, except for `--trim`.
 
-use super::layout::{computed, object_keys, own_names};
+use super::json_values::{JsonColumns, JsonValues};
+use super::layout::{computed, object_key, object_keys, own_names};
+use super::padded::Prefix;
 use super::replaced::{ReplacedCells, replaced_in, with_replaced_values};
 use super::rows::csv_header;
 use super::{
     Cell, OutputCell, OutputLayout, RowText, end_csv_record, json_escape_bytes, write_csv_text, write_json_text,
 };
 use crate::cell::{parse_flag, trim};
-use crate::json_record::{each_member, each_raw_member};
+use crate::json_record::each_raw_member;
 use crate::spelling;
-use crate::{CsvCursor, Field, KeySink, NestedNames, scan_object};
+use crate::{CsvCursor, Field, NestedNames};
 use quipu_spec::block::{Block, Values};
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSchema};
 use std::borrow::Cow;
-use std::collections::HashMap;
 use std::ops::Range;
 
 /// Writes a table's rows and computed columns.
@@ -31,12 +32,10 @@ pub struct MapRenderer {
     /// readers detect that layout.
     trims: bool,
     /// For JSON output, the text that precedes each value, such as `{"a":` and `,"result":`.
-    keys: Vec<Vec<u8>>,
+    keys: Vec<Prefix>,
     /// The key of each computed column, without a leading brace or comma: `"result":`.
-    name_keys: Vec<Vec<u8>>,
-    /// Maps each JSON key to the index of its column in the schema.
-    by_key: HashMap<String, usize>,
-    nested: NestedNames,
+    name_keys: Vec<Prefix>,
+    json: JsonColumns,
     fields: Vec<Field>,
 }
 
@@ -72,8 +71,7 @@ impl MapRenderer {
     pub fn new(schema: &TableSchema, layout: &OutputLayout, format: RowFormat) -> Self {
         let names = own_names(schema);
         let keys = object_keys(layout.headers(|input| names.get(input).copied().unwrap_or_default()).into_iter());
-        let name_key = |name: &String| object_keys([name.as_str()].into_iter())[0][1..].to_vec();
-        let name_keys = layout.names().iter().map(name_key).collect();
+        let name_keys = layout.names().iter().map(|name| object_key(b"", name)).collect();
         let by_key = schema.columns.iter().enumerate().map(|(index, column)| (column.name.clone(), index)).collect();
         let (schema, layout) = (schema.clone(), layout.clone());
         let columns = schema.columns.iter().enumerate();
@@ -84,7 +82,8 @@ impl MapRenderer {
         let trims = (schema.format, format) == (TableFormat::Csv, RowFormat::Csv)
             && !is_padded
             && schema.columns.iter().any(|column| column.spelling.trim);
-        Self { schema, layout, format, decimal, trims, keys, name_keys, by_key, nested, fields: Vec::new() }
+        let json = JsonColumns { by_key, nested, count: schema.columns.len() };
+        Self { schema, layout, format, decimal, trims, keys, name_keys, json, fields: Vec::new() }
     }
 
     /// Returns the header line if the output is CSV, and otherwise `None`.
@@ -136,6 +135,8 @@ impl MapRenderer {
         let needs_fields = self.schema.format == TableFormat::Csv
             && (self.format == RowFormat::Ndjson || is_chosen || !replaced.is_empty());
         let mut cursor = needs_fields.then(|| CsvCursor::new(span, self.schema.delimiter));
+        let writes_values = self.format == RowFormat::Csv || is_chosen;
+        let mut json = (self.schema.format == TableFormat::Ndjson).then(|| JsonValues::new(&self.json, bytes));
         let mut bad_rows = block.bad_rows.iter().peekable();
         for row in rows {
             let (start, range) = (out.len(), &records[row]);
@@ -154,8 +155,12 @@ impl MapRenderer {
             if !out.fits_text(record, json_escape_bytes) {
                 return out.end_row(row, start);
             }
+            let objects = match &mut json {
+                Some(json) if writes_values || has_replaced => json.of(range, fault),
+                _ => &[],
+            };
             match (self.schema.format, self.format) {
-                _ if is_chosen => self.chosen(record, span, fault, computed, out),
+                _ if is_chosen => self.chosen(objects, span, fault, computed, out),
                 (_, RowFormat::Plain) => {
                     for (index, formula) in self.layout.formulas().enumerate() {
                         if index > 0 {
@@ -165,16 +170,15 @@ impl MapRenderer {
                     }
                     out.push(b'\n');
                 }
-                (TableFormat::Csv, _) if has_replaced => self.chosen(record, span, fault, computed, out),
+                (TableFormat::Csv, _) if has_replaced => self.chosen(objects, span, fault, computed, out),
                 (TableFormat::Ndjson, RowFormat::Ndjson) if has_replaced && fault != Some(Code::BadRecord) => {
-                    let own = self.json_values(record, fault);
-                    let record = with_replaced_values(record, &own, &self.schema, replaced_in(replaced, row));
+                    let record = with_replaced_values(record, objects, &self.schema, replaced_in(replaced, row));
                     self.json_to_json(&record, fault, computed, out);
                 }
                 (TableFormat::Csv, RowFormat::Csv) => self.csv_to_csv(record, fault, computed, out),
                 (TableFormat::Csv, RowFormat::Ndjson) => self.csv_to_json(span, computed, out),
                 (TableFormat::Ndjson, RowFormat::Ndjson) => self.json_to_json(record, fault, computed, out),
-                (TableFormat::Ndjson, RowFormat::Csv) => self.chosen(record, span, fault, computed, out),
+                (TableFormat::Ndjson, RowFormat::Csv) => self.chosen(objects, span, fault, computed, out),
                 // Columnar tables and outputs have their own renderers.
                 (_, RowFormat::Csv | RowFormat::Ndjson | RowFormat::Parquet | RowFormat::Arrow) => {}
             }
@@ -186,16 +190,22 @@ impl MapRenderer {
     }
 
     /// Writes an output row one cell at a time, in the order of the layout. For CSV input, `self.fields` must hold the
-    /// record's fields.
-    fn chosen(&self, record: &[u8], span: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
+    /// record's fields; for JSON, `objects` holds its values.
+    fn chosen(
+        &self,
+        objects: &[Option<&str>],
+        span: &[u8],
+        fault: Option<Code>,
+        computed: Computed<'_>,
+        out: &mut Vec<u8>,
+    ) {
         let (start, delimiter) = (out.len(), self.delimiter());
         let is_csv = self.schema.format == TableFormat::Csv;
-        let objects = if is_csv { Vec::new() } else { self.json_values(record, fault) };
         for (index, cell) in self.layout.cells().iter().enumerate() {
             let is_absent = |input: usize| objects.get(input) == Some(&None) && self.layout.is_inner_value(input);
             match self.format {
                 RowFormat::Ndjson if matches!(*cell, OutputCell::Input(input) if is_absent(input)) => continue,
-                RowFormat::Ndjson => out.extend_from_slice(&self.keys[index]),
+                RowFormat::Ndjson => self.keys[index].write(out),
                 _ if index == 0 => {}
                 RowFormat::Plain => out.push(b'\t'),
                 _ => out.push(delimiter),
@@ -247,16 +257,16 @@ impl MapRenderer {
         }
     }
 
-    fn csv_to_csv(&mut self, record: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
+    fn csv_to_csv(&self, record: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
         let (start, delimiter) = (out.len(), self.schema.delimiter);
         if matches!(fault, Some(Code::MissingCell | Code::ExtraCells | Code::UnclosedQuote)) {
-            let columns = self.schema.columns.len();
-            CsvCursor::new(record, delimiter).next_record(&mut self.fields, columns);
+            let (columns, mut fields) = (self.schema.columns.len(), Vec::new());
+            CsvCursor::new(record, delimiter).next_record(&mut fields, columns);
             for index in 0..columns {
                 if index > 0 {
                     out.push(delimiter);
                 }
-                match self.fields.get(index).map(|field| field.text(record)) {
+                match fields.get(index).map(|field| field.text(record)) {
                     Some(text) if !text.is_empty() => write_csv_text(out, &text, delimiter),
                     _ => {}
                 }
@@ -274,7 +284,7 @@ impl MapRenderer {
     /// Writes the CSV record in `self.fields` as a JSON object.
     fn csv_to_json(&self, bytes: &[u8], computed: Computed<'_>, out: &mut Vec<u8>) {
         for (index, (column, key)) in self.schema.columns.iter().zip(&self.keys).enumerate() {
-            out.extend_from_slice(key);
+            key.write(out);
             let text = self.fields.get(index).map_or(Cow::Borrowed(&b""[..]), |field| field.text(bytes));
             write_typed(out, column, &text);
         }
@@ -289,7 +299,7 @@ impl MapRenderer {
         self.end_spliced(first, computed, out);
     }
 
-    fn json_to_json(&mut self, record: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
+    fn json_to_json(&self, record: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
         let body = match fault {
             Some(Code::BadRecord) => None,
             Some(Code::NameTaken) => {
@@ -322,29 +332,10 @@ impl MapRenderer {
             if !is_empty || index > 0 {
                 out.push(b',');
             }
-            out.extend_from_slice(key);
+            key.write(out);
             computed.cell(formula).json(out);
         }
         out.extend_from_slice(b"}\n");
-    }
-
-    /// Returns the JSON text of each column's value; all `None` if the record is not an object.
-    fn json_values<'r>(&self, record: &'r [u8], fault: Option<Code>) -> Vec<Option<&'r str>> {
-        let mut row = Row { by_key: &self.by_key, values: vec![None; self.schema.columns.len()] };
-        // The first scan fails on any value that is not UTF-8, also on one that the output omits.
-        let is_object = fault != Some(Code::BadRecord)
-            && (scan_object(record, &mut row).is_ok()
-                || each_member(record, &mut |key, json| {
-                    if let Some(slot) = row.key(key) {
-                        row.value(slot, json);
-                    }
-                }));
-        if !is_object {
-            row.values.fill(None);
-        } else {
-            self.nested.fill(record, &mut row.values);
-        }
-        row.values
     }
 }
 
@@ -355,6 +346,9 @@ fn text_of(json: Option<&str>) -> Option<Cow<'_, str>> {
     let Some(escaped) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
         return Some(Cow::Borrowed(json));
     };
+    if !escaped.contains('\\') {
+        return Some(Cow::Borrowed(escaped));
+    }
     Some(serde_json::from_str::<String>(json).map_or(Cow::Borrowed(escaped), Cow::Owned))
 }
 
@@ -378,23 +372,10 @@ fn write_typed(out: &mut Vec<u8>, &TableColumn { ty, spelling, .. }: &TableColum
     match cell {
         Some(cell) => cell.json(out),
         None if text.is_empty() || (ty != ColumnType::String && trim(text).is_empty()) => Cell::Null.json(out),
-        None => write_json_text(out, &String::from_utf8_lossy(text)),
-    }
-}
-
-/// Collects the JSON text of an object's values, indexed by column.
-struct Row<'k, 'a> {
-    by_key: &'k HashMap<String, usize>,
-    values: Vec<Option<&'a str>>,
-}
-
-impl<'a> KeySink<'a> for Row<'_, 'a> {
-    fn key(&mut self, key: &str) -> Option<usize> {
-        self.by_key.get(key).copied()
-    }
-
-    fn value(&mut self, slot: usize, json: &'a str) {
-        self.values[slot] = Some(json);
+        // The strict check is several times as fast as the lossy conversion.
+        None => {
+            write_json_text(out, &str::from_utf8(text).map_or_else(|_| String::from_utf8_lossy(text), Cow::Borrowed));
+        }
     }
 }
 

@@ -16,15 +16,18 @@ mod decimals;
 pub mod delimited;
 mod footer;
 mod ipc;
+mod json_values;
 mod keyed;
 mod layout;
 mod map;
+mod padded;
 mod parquet;
 pub mod record;
 mod replaced;
 mod row_group;
 mod rows;
 mod text;
+mod text_column;
 
 pub use batch::{OutputColumns, ResultColumn, is_sort_key};
 pub use batch::{date_array, decimal_array, timestamp_array, type_of as arrow_type};
@@ -46,6 +49,7 @@ use crate::csv_record::is_blank_line;
 use quipu_kernel::calendar::{write_day, write_moment};
 use quipu_spec::block::Column;
 use quipu_spec::decimal::Decimal;
+use quipu_spec::digits::{write_int, write_short_float};
 use quipu_spec::job::Scalar;
 use std::io::Write;
 
@@ -113,6 +117,7 @@ impl<'a> From<&'a Scalar> for Cell<'a> {
 
 impl<'a> Cell<'a> {
     /// Returns the value of a column at a row, or null if the column is too short.
+    #[inline]
     fn at(column: &'a Column, row: usize) -> Self {
         match column {
             Column::Int(values) => values.get(row).map(|value| Self::Int(*value)),
@@ -232,12 +237,11 @@ pub(crate) fn write_csv_field(out: &mut Vec<u8>, value: &Scalar, delimiter: u8) 
     Cell::from(value).csv(out, delimiter);
 }
 
-fn write_int(out: &mut Vec<u8>, value: i64) {
-    out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
-}
-
 /// Writes the shortest digits that read back bit-identically, or `NaN`, `inf` or `-inf`.
 fn write_float(out: &mut Vec<u8>, value: f64) {
+    if write_short_float(out, value) {
+        return;
+    }
     let mut buffer = zmij::Buffer::new();
     let text = buffer.format(value).as_bytes();
     match text {
@@ -257,8 +261,11 @@ fn write_plain_float(out: &mut Vec<u8>, value: f64) {
     };
 }
 
+/// Has no branch on the value, which is often unpredictable.
+#[inline]
 fn write_boolean(out: &mut Vec<u8>, value: bool) {
-    out.extend_from_slice(if value { b"true" } else { b"false" });
+    out.extend_from_slice(&[*b"false", *b"true "][usize::from(value)]);
+    out.truncate(out.len() - usize::from(value));
 }
 
 /// Returns the extra bytes that JSON needs to escape a byte of text.
@@ -275,7 +282,8 @@ pub fn write_json_text(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
     let bytes = text.as_bytes();
     let mut written = 0;
-    for (index, byte) in bytes.iter().enumerate() {
+    let searched = if padded::is_plain(bytes, b'\\') { &[] } else { bytes };
+    for (index, byte) in searched.iter().enumerate() {
         if !matches!(byte, b'"' | b'\\' | 0..=0x1f) {
             continue;
         }
@@ -319,7 +327,8 @@ fn needs_quotes(text: &[u8], delimiter: u8) -> bool {
     if text.len() >= LONG_BYTES {
         return memchr::memchr2(delimiter, b'"', text).is_some() || memchr::memchr2(b'\n', b'\r', text).is_some();
     }
-    text.is_empty() || text.iter().any(|byte| *byte == delimiter || matches!(byte, b'"' | b'\n' | b'\r'))
+    let is_special = |byte: &u8| *byte == delimiter || matches!(byte, b'"' | b'\n' | b'\r');
+    text.is_empty() || (!padded::is_plain(text, delimiter) && text.iter().any(is_special))
 }
 
 fn write_quoted(out: &mut Vec<u8>, text: &[u8]) {
@@ -363,6 +372,7 @@ pub fn end_csv_line(out: &mut Vec<u8>, start: usize) {
 
 /// Ends a CSV line that began at `start`. If the line has only blanks and delimiters, its first field is quoted,
 /// because readers would otherwise skip the line.
+#[inline]
 pub fn end_csv_record(out: &mut Vec<u8>, start: usize, delimiter: u8) {
     if is_blank_line(&out[start..], delimiter) {
         let end = out[start..].iter().position(|byte| *byte == delimiter).map_or(out.len(), |length| start + length);

@@ -1,9 +1,10 @@
 //! Renders generated rows (sweeps and samples) as text.
 
-use super::decimals::write_units;
 use super::layout::{computed, object_keys};
+use super::padded::Prefix;
 use super::{Cell, OutputCell, OutputLayout, RowText, end_csv_line, write_csv_text};
 use quipu_spec::block::{Block, Column, Decimals, Values};
+use quipu_spec::digits::write_units;
 use quipu_spec::job::RowFormat;
 
 /// Writes rows of inputs and computed columns.
@@ -13,7 +14,7 @@ pub struct RowRenderer {
     layout: OutputLayout,
     format: RowFormat,
     /// For JSON, the text before each value, such as `{"x":` and `,"y":`.
-    keys: Vec<Vec<u8>>,
+    keys: Vec<Prefix>,
 }
 
 impl RowRenderer {
@@ -59,7 +60,7 @@ impl RowRenderer {
                 }
                 RowFormat::Ndjson => {
                     for (key, cell) in self.keys.iter().zip(cells) {
-                        out.extend_from_slice(key);
+                        key.write(out);
                         cell.json(out);
                     }
                     out.extend_from_slice(b"}\n");

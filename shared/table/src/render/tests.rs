@@ -93,6 +93,11 @@ fn float_formatting_matches_ryu() {
             check(-value);
         }
     }
+    for units in (0..3_000).chain((1..60).map(|power| 1.8_f64.powi(power) as i64)) {
+        for value in (0..9).map(|places| units as f64 / 10_f64.powi(places)) {
+            [value, -value, value.next_up()].into_iter().for_each(check);
+        }
+    }
     for exponent in 0..=u64::from(u16::MAX >> 4) {
         for fraction in [0, 1, (1 << 52) - 1] {
             check(f64::from_bits(exponent << 52 | fraction));
