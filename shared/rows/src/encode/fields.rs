@@ -49,12 +49,7 @@ pub fn valid_json(line: &[u8]) -> io::Result<Cow<'_, [u8]>> {
 
 /// Returns a value as plain text: strings without quotes, null as an empty string, and everything else unchanged.
 pub(super) fn text(value: &RawValue) -> String {
-    let raw = value.get();
-    match raw.as_bytes().first() {
-        Some(b'"') => serde_json::from_str(raw).unwrap_or_else(|_| raw.to_owned()),
-        Some(b'n') => String::new(),
-        _ => raw.to_owned(),
-    }
+    quipu_calc::render::text_of_json(value.get()).unwrap_or_default().into_owned()
 }
 
 #[cfg(test)]

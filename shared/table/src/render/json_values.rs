@@ -4,6 +4,7 @@ use crate::json_record::each_member;
 use crate::read::{KeyUse, ObjectScanner};
 use crate::{KeySink, NestedNames, scan_object};
 use quipu_spec::error::Code;
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -79,9 +80,47 @@ impl<'a> KeySink<'a> for JsonValues<'_, 'a> {
     }
 }
 
+/// Returns the text of a JSON value: a string without its quotes, and any other value as it is. Returns `None` for null.
+/// Half a surrogate pair has no UTF-8, and keeps its escape.
+pub fn text_of_json(json: &str) -> Option<Cow<'_, str>> {
+    let Some(escaped) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
+        return (json != "null").then_some(Cow::Borrowed(json));
+    };
+    if !escaped.contains('\\') {
+        return Some(Cow::Borrowed(escaped));
+    }
+    let text = serde_json::from_str(json).or_else(|_| serde_json::from_str(&with_literal_surrogates(json)));
+    Some(text.map_or(Cow::Borrowed(escaped), Cow::Owned))
+}
+
+/// Doubles the backslash of each escape that is half a surrogate pair.
+fn with_literal_surrogates(mut json: &str) -> String {
+    const ESCAPE_BYTES: usize = r"\ud800".len();
+    let unit =
+        |text: &str, at: usize| u16::from_str_radix(text.get(at..at + ESCAPE_BYTES)?.strip_prefix(r"\u")?, 16).ok();
+    let mut out = String::with_capacity(json.len());
+    while let Some(at) = json.find('\\') {
+        let (len, is_half) = match (unit(json, at), unit(json, at + ESCAPE_BYTES)) {
+            (Some(0xd800..0xdc00), Some(0xdc00..0xe000)) => (2 * ESCAPE_BYTES, false),
+            (Some(0xd800..0xe000), _) => (1, true),
+            _ => (if json[at..].starts_with(r"\\") { 2 } else { 1 }, false),
+        };
+        out.push_str(&json[..at + len]);
+        out.extend(is_half.then_some('\\'));
+        json = &json[at + len..];
+    }
+    out + json
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_half_a_surrogate_pair_keeps_its_escape() {
+        let json = r#""\u00e9\n\"\\ud83d \ud83d\ude00\ude00é\ud83d\ud83d\u0041\ud83d""#;
+        assert_eq!(text_of_json(json).unwrap(), "é\n\"\\ud83d 😀\\ude00é\\ud83d\\ud83dA\\ud83d");
+    }
 
     const MEMBER: &str = r#""(a|b|é|a\.b|\\u0061)": ?(1|null|"é\\n"|\[2,3\]|\{"b":4(,"b":5)?\}|\{"0":\{\}\})"#;
 

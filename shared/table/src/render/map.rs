@@ -2,7 +2,7 @@
 //!
 //! If the output has the input's format, the input's fields stay as they are, byte for byte, except for `--trim`.
 
-use super::json_values::{JsonColumns, JsonValues};
+use super::json_values::{JsonColumns, JsonValues, text_of_json};
 use super::layout::{computed, object_key, object_keys, own_names};
 use super::padded::Prefix;
 use super::replaced::{ReplacedCells, replaced_in, with_replaced_values};
@@ -237,9 +237,11 @@ impl MapRenderer {
                 }
                 Err(input) => match (self.format, objects.get(input).copied().flatten()) {
                     (RowFormat::Ndjson, json) => out.extend_from_slice(json.unwrap_or("null").as_bytes()),
-                    (RowFormat::Plain, json) => out.extend_from_slice(text_of(json).unwrap_or_default().as_bytes()),
+                    (RowFormat::Plain, json) => {
+                        out.extend_from_slice(json.and_then(text_of_json).unwrap_or_default().as_bytes());
+                    }
                     (_, json) => {
-                        if let Some(text) = text_of(json) {
+                        if let Some(text) = json.and_then(text_of_json) {
                             write_csv_text(out, text.as_bytes(), b',');
                         }
                     }
@@ -337,19 +339,6 @@ impl MapRenderer {
         }
         out.extend_from_slice(b"}\n");
     }
-}
-
-/// Returns the text of an object's value: a string without its quotes, and any other as its JSON. `None` for null. A
-/// string with half a surrogate pair has no UTF-8, and keeps its escapes.
-fn text_of(json: Option<&str>) -> Option<Cow<'_, str>> {
-    let json = json.filter(|json| *json != "null")?;
-    let Some(escaped) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
-        return Some(Cow::Borrowed(json));
-    };
-    if !escaped.contains('\\') {
-        return Some(Cow::Borrowed(escaped));
-    }
-    Some(serde_json::from_str::<String>(json).map_or(Cow::Borrowed(escaped), Cow::Owned))
 }
 
 /// Writes a CSV cell as a JSON value of its column's type. A cell that does not parse stays text.

@@ -37,6 +37,7 @@ pub use compact::compacted;
 pub use computed::column_of_array;
 pub use copying::{CopyError, CopyingWriter};
 pub use ipc::IpcJoiner;
+pub use json_values::text_of_json;
 pub use keyed::{KeyedWriter, keyed_header, keyed_schema, keyed_text};
 pub use layout::{OutputCell, OutputLayout, own_names};
 pub use map::MapRenderer;
