@@ -31,7 +31,7 @@ impl<'c, 'a> JsonValues<'c, 'a> {
     }
 
     /// Returns the JSON text of each column's value in a record; all `None` if the record is not an object.
-    pub(super) fn of(&mut self, range: &Range<usize>, fault: Option<Code>) -> &[Option<&'a str>] {
+    pub(super) fn locate(&mut self, range: &Range<usize>, fault: Option<Code>) -> &[Option<&'a str>] {
         if fault.is_some() || !self.scan_quickly(range) {
             self.parse(self.bytes.get(range.clone()).unwrap_or_default(), fault);
         }
@@ -135,7 +135,7 @@ mod tests {
             let text = String::from_iter(records.iter().map(|members| format!("{{{}}}\n", members.join(","))));
             let (mut values, mut cursor) = (JsonValues::new(&columns, text.as_bytes()), crate::JsonCursor::new(text.as_bytes()));
             while let Some(range) = cursor.next_record() {
-                let found = values.of(&range, None).to_vec();
+                let found = values.locate(&range, None).to_vec();
                 values.parse(&text.as_bytes()[range.clone()], None);
                 assert_eq!(found, values.values, "{}", &text[range]);
             }

@@ -156,7 +156,7 @@ impl MapRenderer {
                 return out.end_row(row, start);
             }
             let objects = match &mut json {
-                Some(json) if writes_values || has_replaced => json.of(range, fault),
+                Some(json) if writes_values || has_replaced => json.locate(range, fault),
                 _ => &[],
             };
             match (self.schema.format, self.format) {

@@ -172,13 +172,15 @@ impl<'a> TextColumn<'a> {
                 }
             }
             TypedValues::Struct(members) => write_nested(format, out, |out| write_struct(out, members, row)),
-            TypedValues::List(bounds, items) => write_nested(format, out, |out| write_list(out, items, bounds.of(row))),
+            TypedValues::List(bounds, items) => {
+                write_nested(format, out, |out| write_list(out, items, bounds.items(row)))
+            }
         }
     }
 }
 
 impl ListBounds<'_> {
-    fn of(&self, row: usize) -> Range<usize> {
+    fn items(&self, row: usize) -> Range<usize> {
         match self {
             Self::Offsets(offsets) => offsets[row].as_usize()..offsets[row + 1].as_usize(),
             Self::LargeOffsets(offsets) => offsets[row].as_usize()..offsets[row + 1].as_usize(),
