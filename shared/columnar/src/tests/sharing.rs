@@ -308,6 +308,29 @@ fn split_lists(lists: &[Vec<i64>], page_values: usize) -> Bytes {
 }
 
 #[test]
+fn shards_read_a_page_of_lists_once() {
+    const BLOCKS: u64 = 5;
+    let list = |row: i64| Some((0..row % 5).map(move |at| Some(row * at)));
+    let lists =
+        arrow_array::ListArray::from_iter_primitive::<Int64Type, _, _>((0..(BLOCKS * BLOCK_ROWS) as i64).map(list));
+    let table = RecordBatch::try_from_iter([("l", Arc::new(lists) as ArrayRef)]).unwrap();
+    let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).set_dictionary_enabled(false);
+    let bytes = written(&table, properties.set_data_page_row_count_limit(usize::MAX).build());
+    let (schema, source) = (schema(&bytes), Arc::new(RecordingFile(bytes, Mutex::default())));
+    let file = ColumnarFile::open(TableFormat::Parquet, Source::Ranges(source.clone())).unwrap();
+    let (memory, kept) = (RunMemory::new(ByteBudget::new("none", u64::MAX)), Arc::default());
+    source.1.lock().clear();
+    for first in (0..BLOCKS).map(|block| block * BLOCK_ROWS) {
+        let (rows, decode) = (first..first + BLOCK_ROWS, Decode::AllTyped);
+        let request = RowsRequest { wanted: &[], decode, kept: None, whole_blocks: true, rows, predicates: &[] };
+        let batch = file.read(&schema, request, &memory, &kept).unwrap().next_block(&mut Block::default()).unwrap();
+        assert!(batch.unwrap().columns() == table.slice(first as usize, BLOCK_ROWS as usize).columns());
+    }
+    assert_eq!(source.1.lock().len(), 1);
+    assert_eq!(memory.budget().used(), 0);
+}
+
+#[test]
 fn nested_pages_that_an_earlier_shard_has_counted_are_not_read() {
     const SHARDS: u64 = 12;
     // The lists end with their pages, or inside them, or span several pages at the start of a shard.
