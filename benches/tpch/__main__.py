@@ -16,6 +16,7 @@
     python3 benches/tpch wide        five jobs on wide decimals, unsigned ints and INT96 timestamps
     python3 benches/tpch layouts     seven jobs on the orders with nested columns, other encodings, and in 200 files
     python3 benches/tpch columns     seven jobs on tables of 200 and 300 columns
+    python3 benches/tpch exports     seven conversions of a million orders to CSV and JSON lines
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
 time includes its start; the peers run in this process. Each time is the best of several turns.
@@ -36,6 +37,7 @@ from pathlib import Path
 
 import columns
 import dialects
+import exports
 import jobs
 import keys
 import layouts
@@ -56,7 +58,7 @@ TOLERANCE = 1e-9
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     suites = ["tpch", "filters", "h2o", "floats", "trips", "files"]
-    suites += ["variations", "texts", "keys", "windows", "lookups", "dialects", "wide", "layouts", "columns"]
+    suites += ["variations", "texts", "keys", "windows", "lookups", "dialects", "wide", "layouts", "columns", "exports"]
     parser.add_argument("suite", choices=suites)
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
@@ -127,6 +129,9 @@ def suite() -> list[jobs.Job]:
         every = layouts.layouts(generated("nested-layouts", lambda data: layouts.write_tables(data, orders)), polars)
     elif args.suite == "columns":
         every = columns.columns(generated("columns", lambda data: columns.write_tables(data, polars)), polars)
+    elif args.suite == "exports":
+        orders = order_tables() / "duckdb.parquet"
+        every = exports.exports(generated("exports", lambda data: exports.write_tables(data, orders)), polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():
@@ -178,7 +183,8 @@ def run_duckdb(job: jobs.Job, out: Path) -> float:
 def run_polars(job: jobs.Job, out: Path) -> float:
     if job.output == "parquet":
         return timed(lambda: job.frame.sink_parquet(out, compression="snappy"), out)
-    return timed(lambda: job.frame.sink_csv(out), out)
+    sink = job.frame.sink_ndjson if job.output == "ndjson" else job.frame.sink_csv
+    return timed(lambda: sink(out), out)
 
 
 def differing_rows(own: str, peer: str) -> int:
@@ -187,7 +193,7 @@ def differing_rows(own: str, peer: str) -> int:
     names = [f"c{place}" for place in range(len(types))]
 
     def same(name: str, kind: object) -> str:
-        if str(kind) in {"VARCHAR", "BOOLEAN", "DATE"}:
+        if str(kind) in {"VARCHAR", "BOOLEAN", "DATE"} or str(kind).endswith("]") or str(kind).startswith("STRUCT"):
             return f"a.{name}::varchar is not distinct from b.{name}::varchar"
         close = f"abs(a.{name}::double - b.{name}::double) <= {TOLERANCE} * abs(b.{name}::double) + 1e-15"
         return f"({close} or a.{name} is null and b.{name} is null)"
