@@ -173,7 +173,7 @@ impl<'a> TextColumn<'a> {
             }
             TypedValues::Struct(members) => write_nested(format, out, |out| write_struct(out, members, row)),
             TypedValues::List(bounds, items) => {
-                write_nested(format, out, |out| write_list(out, items, bounds.items(row)))
+                write_nested(format, out, |out| write_list(out, items, bounds.items(row)));
             }
         }
     }
