@@ -82,6 +82,7 @@ impl<'a> KeySink<'a> for JsonValues<'_, 'a> {
 
 /// Returns the text of a JSON value: a string without its quotes, and any other value as it is. Returns `None` for null.
 /// Half a surrogate pair has no UTF-8, and keeps its escape.
+#[doc(hidden)]
 pub fn text_of_json(json: &str) -> Option<Cow<'_, str>> {
     let Some(escaped) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
         return (json != "null").then_some(Cow::Borrowed(json));
