@@ -218,8 +218,9 @@ impl CheckedPages {
         })
     }
 
-    /// Declares the `rows` of the file that the shard reads, and those of the chunk's row `group`, so that the pages which it shares with its
-    /// neighbours are decompressed once. The rows of a repeated column's pages are estimated from their values.
+    /// Declares the `rows` of the file that the shard reads, and those of the chunk's row `group`, so that the pages
+    /// which it shares with its neighbours are decompressed once. The rows of a repeated column's pages are estimated
+    /// from their values.
     pub fn for_rows(mut self, rows: &Range<u64>, group: &Range<u64>) -> Self {
         let rows = rows.start.saturating_sub(group.start)..rows.end.saturating_sub(group.start);
         let total = group.end - group.start;

@@ -220,15 +220,8 @@ impl DirectColumn {
                 )?
                 .sharing(self.latest.clone());
                 let group = self.file.rows_of_group(number);
-                (
-                    number,
-                    ChunkReader::new(
-                        pages.for_rows(&self.rows, &group),
-                        self.storage,
-                        self.text_bytes_max,
-                        group.start,
-                    ),
-                )
+                let pages = pages.for_rows(&self.rows, &group);
+                (number, ChunkReader::new(pages, self.storage, self.text_bytes_max, group.start))
             }
         };
         Ok(&mut self.chunk.insert(chunk).1)

@@ -1,4 +1,4 @@
-//! Checks and appends short texts 16 bytes at a time, which needs no call and no loop over bytes.
+//! Checks and appends short texts 16 bytes at a time, which needs no call of `memcpy` or `memchr`.
 
 const WINDOW_BYTES: usize = size_of::<u128>();
 const ONES: u128 = u128::from_le_bytes([1; WINDOW_BYTES]);
