@@ -58,6 +58,8 @@ const WINDOW_BYTES_TARGET: u64 = 8 << 20;
 const ARGUMENT_ROWS_FACTOR: u64 = 4;
 /// The number of shards that fit in [`Admission::unsorted_bytes_max`].
 const UNSORTED_SHARDS: u64 = 4;
+/// The number of shards that share the first rows of a table, unless that makes them shorter than [`COLUMNAR_ROWS`].
+const PREFIX_SHARDS: u64 = 8;
 /// The largest limit of a sort for which a shard's output is small. Several times the limit pass the shard's threshold.
 const SMALL_LIMIT_MAX: u64 = 1_000;
 
@@ -80,8 +82,13 @@ impl Admission {
         let mut plan = plan(program, spec);
         let is_prefix = spec.keeps_all_rows() && !spec.reduces() && spec.row_sort_keys().is_empty();
         if let (true, Some(rows)) = (is_prefix, spec.client_limit) {
-            // The client ends the job once it has these rows, so the rest of the first shard would be wasted.
-            plan.initial_rows = plan.initial_rows.min(rows.clamp(1, INITIAL_ROWS_MAX).next_multiple_of(plan.granule));
+            // The client ends the job once it has these rows, so the rest of the running shards is wasted.
+            let rows = (rows / PREFIX_SHARDS).max(rows.clamp(1, COLUMNAR_ROWS)).next_multiple_of(plan.granule);
+            plan.initial_rows = plan.initial_rows.min(rows);
+            // The stages of window functions read all rows.
+            if program.window_passes().is_empty() {
+                plan.shard_rows_max = plan.shard_rows_max.min(rows.max(COLUMNAR_ROWS.next_multiple_of(plan.granule)));
+            }
         }
         let window_rows =
             WINDOW_BYTES_TARGET.checked_div(program.window_passes().iter().map(WindowPass::row_bytes).sum());
@@ -301,6 +308,13 @@ mod tests {
             let spec = JobSpec { client_limit, ..rows(TableFormat::Parquet, condition) };
             assert_eq!(admission.plan(&program, &spec).initial_rows == BLOCK_ROWS, is_short, "{spec:?}");
         }
+    }
+
+    #[test]
+    fn no_shard_is_much_longer_than_the_first_rows() {
+        let admission = Admission::new(&Default::default(), &Default::default(), SharedDirs::Any);
+        let spec = JobSpec { client_limit: Some(100_000), ..JobSpec::new(grouped(TableFormat::Csv, None, false).kind) };
+        assert_eq!(admission.plan_of(&spec).expect("a plan").shard_rows_max, COLUMNAR_ROWS);
     }
 
     #[test]

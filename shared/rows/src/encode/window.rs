@@ -8,7 +8,7 @@ use crate::sort::{SortSpace, TemporarySpace};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use quipu_calc::program::JobProgram;
-use quipu_calc::render::delimited::{RecordBuffer, without_header};
+use quipu_calc::render::delimited::{RecordBuffer, first_records};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat, SortKey};
@@ -103,21 +103,12 @@ struct FirstRecords {
 impl Encoder for FirstRecords {
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
         let records = self.records.push(bytes);
-        let mut rest = &records[..];
-        while !rest.is_empty() && self.records_left > 0 {
-            rest = match self.delimiter {
-                Some(delimiter) => match without_header(rest, delimiter) {
-                    [b'\r', b'\n', rest @ ..] | [b'\n', rest @ ..] => rest,
-                    rest => rest,
-                },
-                None => rest.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default(),
-            };
-            self.records_left -= 1;
-        }
+        let (len, count) = first_records(&records, self.delimiter, self.records_left);
+        self.records_left -= count;
         if self.records_left == 0 {
             self.full.set();
         }
-        out.write_all(&records[..records.len() - rest.len()])
+        out.write_all(&records[..len])
     }
 
     fn finish(&mut self, _out: &mut dyn Write) -> io::Result<()> {

@@ -104,6 +104,23 @@ pub fn without_header(records: &[u8], delimiter: u8) -> &[u8] {
     &records[header.map_or(0, |header| header.range.end)..]
 }
 
+/// Returns the length of the first `count_max` complete `records` with their line endings, and their number. They are
+/// CSV with this delimiter, or lines.
+#[doc(hidden)]
+pub fn first_records(records: &[u8], delimiter: Option<u8>, count_max: usize) -> (usize, usize) {
+    let Some(delimiter) = delimiter else {
+        return memchr::memchr_iter(b'\n', records)
+            .take(count_max)
+            .fold((0, 0), |(_, count), end| (end + 1, count + 1));
+    };
+    let (mut cursor, mut fields, mut len) = (CsvCursor::new(records, delimiter), Vec::new(), 0);
+    for count in 0..count_max {
+        let Some(record) = cursor.next_record(&mut fields, 0) else { return (records.len(), count) };
+        len = records.len().min(record.range.end + 1 + usize::from(records[record.range.end..].starts_with(b"\r\n")));
+    }
+    (len, count_max)
+}
+
 /// What happens to a cell that a spreadsheet would run as a formula.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormulaCells {
@@ -284,6 +301,14 @@ mod tests {
         }
         rewriter.finish(&mut out).unwrap();
         String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn first_records_end_with_their_line_endings() {
+        let records = b"a,b\r\n\"1\n2\",3\n4,5\n";
+        let lengths = |delimiter| [0, 1, 2, 3, 9].map(|count| first_records(records, delimiter, count));
+        assert_eq!(lengths(Some(b',')), [(0, 0), (5, 1), (13, 2), (17, 3), (17, 3)]);
+        assert_eq!(lengths(None), [(0, 0), (5, 1), (8, 2), (13, 3), (17, 4)]);
     }
 
     #[test]
