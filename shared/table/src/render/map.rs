@@ -20,6 +20,9 @@ use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSche
 use std::borrow::Cow;
 use std::ops::Range;
 
+/// If a filter keeps fewer than one in this many CSV records, each of them is split into fields on its own.
+const SPARSE_ROWS: usize = 8;
+
 /// Writes a table's rows and computed columns.
 #[derive(Clone, Debug)]
 pub struct MapRenderer {
@@ -134,7 +137,11 @@ impl MapRenderer {
         let is_chosen = !self.layout.keeps_inputs() || self.trims;
         let needs_fields = self.schema.format == TableFormat::Csv
             && (self.format == RowFormat::Ndjson || is_chosen || !replaced.is_empty());
-        let mut cursor = needs_fields.then(|| CsvCursor::new(span, self.schema.delimiter));
+        let kept = || rows.clone().filter(|row| !self.layout.is_hole(values, *row)).count();
+        let is_sparse = needs_fields && SPARSE_ROWS * kept() < rows.len();
+        let mut cursor = (needs_fields && !is_sparse).then(|| CsvCursor::new(span, self.schema.delimiter));
+        let fields_max =
+            if is_chosen { self.layout.inputs().max().map_or(0, |last| last + 1) } else { self.schema.columns.len() };
         let writes_values = self.format == RowFormat::Csv || is_chosen;
         let mut json = (self.schema.format == TableFormat::Ndjson).then(|| JsonValues::new(&self.json, bytes));
         let mut bad_rows = block.bad_rows.iter().peekable();
@@ -144,7 +151,7 @@ impl MapRenderer {
             while bad_rows.next_if(|bad| bad.row < number).is_some() {}
             let fault = bad_rows.next_if(|bad| bad.row == number).and_then(|bad| bad.code.parse().ok());
             if let Some(cursor) = &mut cursor {
-                cursor.next_record(&mut self.fields, self.schema.columns.len());
+                cursor.next_record(&mut self.fields, fields_max);
             }
             if self.layout.is_hole(values, row) {
                 continue;
@@ -155,6 +162,10 @@ impl MapRenderer {
             if !out.fits_text(record, json_escape_bytes) {
                 return out.end_row(row, start);
             }
+            if is_sparse {
+                CsvCursor::new(record, self.schema.delimiter).next_record(&mut self.fields, fields_max);
+            }
+            let span = if is_sparse { record } else { span };
             let objects = match &mut json {
                 Some(json) if writes_values || has_replaced => json.locate(range, fault),
                 _ => &[],

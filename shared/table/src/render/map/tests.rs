@@ -61,6 +61,20 @@ fn json_to(text: &str, format: RowFormat, holes: &[usize]) -> String {
 }
 
 #[test]
+fn few_kept_records_have_the_same_fields_as_many() {
+    let text = format!("a,b,c\n{}", "1,\"x\"\"\n\",z\r\n\n2,\"q\"z,\n3\n4,5,6,7\n".repeat(10));
+    let schema = schema_of(&text, TableFormat::Csv, b',', "");
+    let chosen = OutputLayout::chosen(vec![OutputCell::Input(1), OutputCell::Input(0)], Vec::new(), 0);
+    for layout in [all(&schema), chosen] {
+        let every = mapped_to(&text, &schema, &layout, RowFormat::Ndjson, &[]);
+        for (kept, expected) in every.split_inclusive('\n').enumerate() {
+            let holes = Vec::from_iter((0..40).filter(|row| *row != kept));
+            assert_eq!(mapped_to(&text, &schema, &layout, RowFormat::Ndjson, &holes), expected);
+        }
+    }
+}
+
+#[test]
 fn csv_records_are_copied_verbatim() {
     let text = "\u{feff}a,\"b, c\"\r\n 1,\"x\"\"\ny\"\r\n\r\n2,\"q\"z\r3,\n4,5";
     assert_eq!(csv_to(text, RowFormat::Csv, &[2]), "a,\"b, c\",r\n 1,\"x\"\"\ny\",0\n2,\"q\"z,1\n4,5,3\n");
