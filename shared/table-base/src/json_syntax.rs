@@ -77,7 +77,7 @@ fn skip_unsigned(bytes: &[u8], start: usize) -> Option<usize> {
     Some(at)
 }
 
-/// Skips any value.
+/// Skips any value. `NaN`, `Infinity` and `-Infinity`, which Python writes, are numbers.
 #[cfg_attr(not(debug_assertions), inline(always))]
 pub fn skip_value(bytes: &[u8], at: usize) -> Option<usize> {
     match bytes.get(at)? {
@@ -92,6 +92,9 @@ fn skip_at_depth(bytes: &[u8], at: usize, depth: usize) -> Option<usize> {
         [b'n', b'u', b'l', b'l', ..] | [b't', b'r', b'u', b'e', ..] => Some(at + 4),
         [b'f', b'a', b'l', b's', b'e', ..] => Some(at + 5),
         [b'"', ..] => skip_string(bytes, at),
+        [b'N', b'a', b'N', ..] => Some(at + 3),
+        [b'I', rest @ ..] => rest.starts_with(b"nfinity").then_some(at + 8),
+        [b'-', b'I', rest @ ..] => rest.starts_with(b"nfinity").then_some(at + 9),
         [b'{', ..] if depth < DEPTH_MAX => skip_container(bytes, at, b'}', depth + 1),
         [b'[', ..] if depth < DEPTH_MAX => skip_container(bytes, at, b']', depth + 1),
         rest => skip_unsigned(bytes, at + usize::from(rest.first() == Some(&b'-'))),
@@ -114,4 +117,67 @@ fn skip_container(bytes: &[u8], start: usize, close: u8, depth: usize) -> Option
         at = skip_blanks(bytes, skip_at_depth(bytes, at, depth)?);
     }
     Some(at + 1)
+}
+
+/// Appends the rest of an object to `out`, without the blanks between its tokens. `bytes` begin after its opening
+/// brace. Returns the offset of the closing bracket, which is not appended. The object may span lines, and only its
+/// strings are checked.
+///
+/// Appends nothing and returns `None` if `bytes` end first, or if only blanks separate two values.
+pub fn append_compact(bytes: &[u8], out: &mut Vec<u8>) -> Option<usize> {
+    let start = out.len();
+    let end = compact(bytes, out);
+    if end.is_none() {
+        out.truncate(start);
+    }
+    end
+}
+
+fn compact(bytes: &[u8], out: &mut Vec<u8>) -> Option<usize> {
+    let (mut copied, mut at, mut depth) = (0, 0, 0_usize);
+    loop {
+        match bytes.get(at)? {
+            b'"' => at = skip_string(bytes, at)?,
+            b'0'..=b'9' => at = skip_digits(bytes, at)?,
+            b'{' | b'[' => (at, depth) = (at + 1, depth + 1),
+            b'}' | b']' if depth > 0 => (at, depth) = (at + 1, depth - 1),
+            b'}' | b']' => {
+                out.extend_from_slice(&bytes[copied..at]);
+                return Some(at);
+            }
+            b' ' | b'\t' | b'\r' | b'\n' => {
+                out.extend_from_slice(&bytes[copied..at]);
+                let follows_value = !matches!(bytes[..at].last(), None | Some(b'[' | b'{' | b',' | b':'));
+                at += bytes[at..].iter().position(|byte| !matches!(byte, b' ' | b'\t' | b'\r' | b'\n'))?;
+                if follows_value && !matches!(bytes[at], b'[' | b']' | b'{' | b'}' | b',' | b':') {
+                    return None;
+                }
+                copied = at;
+            }
+            _ => at += 1,
+        }
+    }
+}
+
+/// Returns the key, without its quotes, and the value of each member of an object that fills a line. Returns `None` if a
+/// key has an escape.
+pub fn plain_members(line: &str) -> Option<Vec<(&str, &str)>> {
+    let bytes = line.as_bytes();
+    let after = |at: usize, sign: u8| (*bytes.get(at)? == sign).then(|| skip_blanks(bytes, at + 1));
+    let (mut members, mut at) = (Vec::with_capacity(32), after(skip_blanks(bytes, 0), b'{')?);
+    let has_escapes = memchr::memchr(b'\\', bytes).is_some();
+    while *bytes.get(at)? != b'}' {
+        if !members.is_empty() {
+            at = after(at, b',')?;
+        }
+        let key_end = skip_string(bytes, at)?;
+        let (key, start) = (&line[at + 1..key_end - 1], after(skip_blanks(bytes, key_end), b':')?);
+        if has_escapes && key.contains('\\') {
+            return None;
+        }
+        let end = skip_value(bytes, start)?;
+        members.push((key, &line[start..end]));
+        at = skip_blanks(bytes, end);
+    }
+    matches!(bytes[skip_blanks(bytes, at + 1)..], [] | [b'\n']).then_some(members)
 }

@@ -1,5 +1,6 @@
 //! Splits JSON-lines into records, and objects into members.
 
+use quipu_table_base::json_syntax::plain_members;
 use serde::de::{DeserializeSeed, Deserializer as _, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -208,6 +209,10 @@ impl<'a, S: KeySink<'a>> Visitor<'a> for KeySeed<'_, S> {
 /// Calls `visit` once with the key and the value's bytes of each member. The values need not be UTF-8. Returns false if
 /// the record is not an object.
 pub(super) fn each_raw_member<'a>(record: &'a [u8], visit: &mut dyn FnMut(&str, &'a [u8])) -> bool {
+    if let Some(members) = str::from_utf8(record).ok().and_then(plain_members) {
+        members.into_iter().for_each(|(key, value)| visit(key, value.as_bytes()));
+        return true;
+    }
     let mut text = masked_words(record).map_or(Cow::Borrowed(record), |masked| Cow::Owned(masked.bytes));
     if str::from_utf8(record).is_err() {
         // A key with such a byte is still an error.
@@ -319,6 +324,25 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn plain_members_agree_with_serde_json(
+            line in r#" ?\{( ?"(a|é|\\n)?" ?: ?(1|01|-1.5e3|null|NaN|"\\"é"|\[1, ?\{\}\]|\[1 2\]) ?,?){0,3}\}[ }\n]{0,2}"#
+        ) {
+            let (masked, mut expected) = (super::MaskedJson::new(line.as_bytes()), Vec::new());
+            let mut visit = |key: &str, value: &str| {
+                expected.push((key.to_owned(), masked.as_ref().map_or(value, |own| own.original(value)).to_owned()));
+            };
+            let text = masked.as_ref().map_or(line.as_bytes(), |own| &own.bytes);
+            let parsed = super::scan_strictly(text, &mut super::Members { key: String::new(), visit: &mut visit });
+            match super::plain_members(&line) {
+                Some(members) => {
+                    assert!(parsed.is_ok());
+                    assert!(members.into_iter().eq(expected.iter().map(|(key, value)| (&**key, &**value))));
+                }
+                None => assert!(parsed.is_err() || line.contains(['\n', '\\'])),
+            }
+        }
+
         #[test]
         fn scanner_agrees_with_serde_json(bytes in proptest::collection::vec(any::<u8>(), 0..40), json_like in r#"[{}",:a1\[\]\\]{0,12}"#) {
             let _ = scan_object(&bytes, &mut Collect::default());

@@ -65,6 +65,8 @@ pub use quipu_table_base::STRING_CELL_BYTES_MAX;
 pub use quipu_table_base::csv_marks::ChunkMarks;
 pub(crate) use quipu_table_base::csv_record;
 pub use quipu_table_base::csv_record::{CsvCursor, CsvRecord, Field, is_blank_line};
+#[doc(hidden)]
+pub use quipu_table_base::json_syntax;
 pub(crate) use quipu_table_base::{COLUMNS_MAX, HEADER_BYTES_MAX, names, scan, shorten};
 
 use quipu_columnar::format_name;

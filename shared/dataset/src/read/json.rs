@@ -1,5 +1,6 @@
 //! Converts JSON documents to one object per line, without validating the objects.
 
+use quipu_calc::table::json_syntax::append_compact;
 use quipu_calc::table::standard_json;
 use serde::de::IgnoredAny;
 use std::collections::HashSet;
@@ -176,7 +177,7 @@ impl JsonRows {
     }
 
     /// Copies the rows of `source` to `out` as NDJSON, one row per line.
-    pub(super) fn write_lines(&self, source: impl BufRead, out: &mut impl Write) -> io::Result<()> {
+    pub(super) fn write_lines(&self, mut source: impl BufRead, out: &mut impl Write) -> io::Result<()> {
         let (rows_depth, what) = match self {
             Self::Returns => return source.bytes().try_for_each(|byte| out.write_all(&[as_line_feed(byte?)])),
             Self::Objects => (0, "object"),
@@ -185,7 +186,8 @@ impl JsonRows {
         };
         let (mut walker, mut is_in_rows, mut is_found) = (Walker::default(), rows_depth == 0, false);
         let (mut keys_with_rows, mut last, mut is_empty) = (Vec::new(), Token::Blank, false);
-        for byte in source.bytes() {
+        let mut members = Vec::new();
+        while let Some(byte) = io::Read::bytes(&mut source).next() {
             let (byte, before, was_over) = (byte?, walker.depth, walker.is_over);
             let (previous, token) = (walker.previous, walker.step(byte));
             let follows_blank = std::mem::replace(&mut last, token) == Token::Blank;
@@ -223,6 +225,15 @@ impl JsonRows {
                 // Keep a blank within a value, so that `1 2` remains an error.
                 Token::Other if follows_blank && !b"[{,:".contains(&previous) => out.write_all(&[b' ', byte])?,
                 _ => out.write_all(&[byte])?,
+            }
+            // The walker needs to see only the braces of a row, unless the row is irregular or crosses a buffer's end.
+            if (token, byte, before) == (Token::Open, b'{', rows_depth)
+                && is_in_rows
+                && let Some(len) = append_compact(source.fill_buf()?, &mut members)
+            {
+                out.write_all(&members)?;
+                members.clear();
+                source.consume(len);
             }
         }
         let keys = keys_with_rows.join(", ");
@@ -313,5 +324,29 @@ impl Walker {
         };
         self.previous = byte;
         token
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn rows_are_the_same_whatever_the_buffer_holds(
+            rows in r#"(\{([ \n]{0,2}("a "|"\\"[}]"|"\n"|12|nul|:|,|\[ ?\]|\{"b" : 1 \}|\]|")){0,8}\s?\}[, \n]{0,2}){0,4}"#
+        ) {
+            let below = JsonRows::Below { key: "k".into(), is_chosen: false };
+            let documents = [(JsonRows::Array, format!("[{rows}]")), (below, format!(r#"{{"k": [{rows}], "z": [{{ }}]}}"#))];
+            for (layout, text) in documents.into_iter().chain([(JsonRows::Objects, rows.clone())]) {
+                // No row fits into a buffer of one byte, except an empty one.
+                let [bytewise, short, whole] = [1, 20, 4096].map(|capacity| {
+                    let (source, mut out) = (io::BufReader::with_capacity(capacity, text.as_bytes()), Vec::new());
+                    (layout.write_lines(source, &mut out).map_err(|error| error.to_string()), out)
+                });
+                assert_eq!(short, bytewise, "{text}");
+                assert_eq!(whole, bytewise, "{text}");
+            }
+        }
     }
 }

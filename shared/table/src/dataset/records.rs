@@ -5,9 +5,9 @@ use super::slices::PartSlice;
 use crate::infer::csv_headers;
 use crate::json_record::each_raw_member;
 use crate::read::scalar_of;
-use crate::render::{end_csv_record, write_csv_field, write_json};
+use crate::render::{end_csv_record, write_csv_field, write_json, write_json_text};
 use crate::{BOM, CsvCursor, JsonCursor, TableError};
-use quipu_spec::job::{Scalar, TableFormat, TableSchema};
+use quipu_spec::job::{TableFormat, TableSchema};
 use quipu_table_base::Spellings;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -215,6 +215,6 @@ pub fn respell_keys(line: &[u8], keys: &HashMap<&str, &str>, out: &mut Vec<u8>) 
 
 fn write_key(out: &mut Vec<u8>, key: &str) {
     out.push(b',');
-    write_json(out, &Scalar::from(key));
+    write_json_text(out, key);
     out.push(b':');
 }

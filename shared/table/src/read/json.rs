@@ -201,6 +201,7 @@ mod tests {
         for valid in [
             r#"{"a":{"b":-10.5e+3,"c":[]},"\u00e9":"x\n\u12aF é","b":[null,{"a":true},{}]}"#,
             r#"{ "a rather long key" : false, "a": [0, 123456789012] , "c": "" }"#,
+            r#"{"a": [NaN, -Infinity], "b": Infinity, "é": NaN, "c": "NaN"}"#,
         ] {
             let mut text = Vec::new();
             for (at, byte) in (0..valid.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
@@ -226,10 +227,15 @@ mod tests {
     }
 
     fn value() -> impl Strategy<Value = String> {
-        r#"null|true|-?[0-9]{1,2}(\.[0-9])?|"(x|é|\\"|\\ud800){0,9}""#.prop_recursive(3, 12, 3, |inner| {
-            let array = prop::collection::vec(inner.clone(), 0..3).prop_map(|all| format!("[{}]", all.join(",")));
-            prop_oneof![array, object(inner)]
-        })
+        r#"null|true|NaN|-?Infinity|-?[0-9]{1,2}(\.[0-9])?|"(x|é|\\"|\\ud800){0,9}""#.prop_recursive(
+            3,
+            12,
+            3,
+            |inner| {
+                let array = prop::collection::vec(inner.clone(), 0..3).prop_map(|all| format!("[{}]", all.join(",")));
+                prop_oneof![array, object(inner)]
+            },
+        )
     }
 
     proptest! {

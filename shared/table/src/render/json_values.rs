@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(text_of_json(json).unwrap(), "é\n\"\\ud83d 😀\\ude00é\\ud83d\\ud83dA\\ud83d");
     }
 
-    const MEMBER: &str = r#""(a|b|é|a\.b|\\u0061)": ?(1|null|"é\\n"|\[2,3\]|\{"b":4(,"b":5)?\}|\{"0":\{\}\})"#;
+    const MEMBER: &str = r#""(a|b|é|a\.b|\\u0061)": ?(1|null|NaN|"é\\n"|\[2,3\]|\{"b":4(,"b":5)?\}|\{"0":\{\}\})"#;
 
     proptest::proptest! {
         #[test]
