@@ -17,7 +17,7 @@ mod replaced;
 mod review;
 mod run_files;
 pub mod split;
-mod text_file;
+mod split_text;
 mod text_types;
 
 pub use direct::{WorkerRun, copied_group_rows};
@@ -55,6 +55,8 @@ use std::sync::{Arc, OnceLock};
 
 /// The maximum size of the files that a client uploads while it encodes the next one.
 const UPLOADING_BYTES_MAX: u64 = 64 << 20;
+/// Rows of text are split faster if they lie within the buffer through which the results are read.
+const RESULT_BUFFER_BYTES: usize = 64 << 10;
 
 /// How rows are written to a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -432,7 +434,7 @@ impl DatasetWriter {
     }
 
     fn write_results(&mut self, results: &mut dyn Read) -> Result<(), DatasetError> {
-        let (mut results, mut header) = (BufReader::new(results), Vec::new());
+        let (mut results, mut header) = (BufReader::with_capacity(RESULT_BUFFER_BYTES, results), Vec::new());
         if self.splitter.format == RowFormat::Parquet {
             let broken = |error: io::Error| DatasetError::data(error.to_string());
             header = read_header(&mut results).map_err(broken)?;

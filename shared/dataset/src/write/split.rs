@@ -3,22 +3,19 @@
 //! A job's results are bit-identical wherever they are computed, so the files split from them are bit-identical too.
 
 use super::partitions::{PartitionRows, scatter};
-use super::text_file::TextFile;
 use arrow_schema::{DataType, FieldRef, SchemaRef};
 use bytes::{Buf, Bytes};
+use foldhash::fast::RandomState;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use percent_encoding::percent_encode_byte;
 use quipu_calc::render::ParquetJoiner;
-use quipu_calc::render::record::csv_line;
 use quipu_calc::table::columnar::{Codec, default_type};
-use quipu_calc::table::{displaced, nested_value, variable_of};
-use quipu_rows::encode::valid_json;
+use quipu_calc::table::{displaced, variable_of};
 use quipu_rows::tasks::{OrderedTasks, map_in_order};
 use quipu_spec::dataset::NO_VALUE;
 use quipu_spec::job::{ColumnType, RowFormat};
-use serde_json::value::RawValue;
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, BufRead, IoSlice, Read};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io::{self, BufRead, Read};
 
 /// Buffered rows are written to files once they reach this many bytes.
 const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -36,7 +33,7 @@ pub type FileSink<'s> = &'s mut dyn FnMut(&str, &[u8], u64) -> io::Result<()>;
 pub type SegmentSink<'s> = &'s mut dyn FnMut(&str, Vec<Bytes>, u64) -> io::Result<()>;
 
 /// Frees the spare capacity of `file`, which the limit on uploads would not count.
-fn one_segment(file: Vec<u8>) -> Vec<Bytes> {
+pub(super) fn one_segment(file: Vec<u8>) -> Vec<Bytes> {
     vec![file.into_boxed_slice().into()]
 }
 
@@ -62,22 +59,43 @@ pub struct Splitter {
     pub codec: Codec,
 }
 
-/// Buffered rows, by partition directory.
-struct HeldRows<T> {
-    partitions: BTreeMap<String, (Vec<T>, u64)>,
+/// Buffered rows, by partition.
+pub(super) struct HeldRows<T> {
+    /// The values of each partition, each preceded by its length, and the partition's index.
+    indexes: HashMap<Vec<u8>, usize, RandomState>,
+    /// The directories, the items and the number of rows of each partition.
+    partitions: Vec<(String, Vec<T>, u64)>,
+    /// A buffer for a key of `indexes`.
+    key: Vec<u8>,
     rows: u64,
     bytes: usize,
 }
 
 impl<T> HeldRows<T> {
     fn new() -> Self {
-        Self { partitions: BTreeMap::new(), rows: 0, bytes: 0 }
+        Self { indexes: HashMap::default(), partitions: Vec::new(), key: Vec::new(), rows: 0, bytes: 0 }
     }
 
-    fn add(&mut self, dirs: String, items: impl IntoIterator<Item = T>, rows: u64, bytes: usize) {
-        let (held, count) = self.partitions.entry(dirs).or_default();
-        held.extend(items);
+    /// Counts further rows of the partition with these `values`, and returns its items for the caller to extend.
+    pub(super) fn add<V: AsRef<[u8]>>(
+        &mut self,
+        splitter: &Splitter,
+        values: impl Iterator<Item = V> + Clone,
+        (rows, bytes): (u64, usize),
+    ) -> &mut Vec<T> {
+        self.key.clear();
+        for value in values.clone() {
+            self.key.extend(value.as_ref().len().to_le_bytes());
+            self.key.extend_from_slice(value.as_ref());
+        }
+        let index = self.indexes.get(&self.key).copied().unwrap_or(self.partitions.len());
+        if index == self.partitions.len() {
+            self.indexes.insert(self.key.clone(), index);
+            self.partitions.push((splitter.dirs(values), Vec::new(), 0));
+        }
+        let (_, items, count) = &mut self.partitions[index];
         (*count, self.rows, self.bytes) = (*count + rows, self.rows + rows, self.bytes + bytes);
+        items
     }
 }
 
@@ -103,7 +121,7 @@ impl Splitter {
     }
 
     /// Like [`Self::split`], for results that are already in memory. Parquet row groups are sliced from the buffer
-    /// without copying, and text that makes one file is not parsed into fields. All work is done on the calling thread.
+    /// without copying. All work is done on the calling thread.
     pub fn split_buffer(&self, results: impl Buf, sink: FileSink<'_>) -> io::Result<()> {
         self.split_shared(results, &mut contiguous(sink))
     }
@@ -111,10 +129,7 @@ impl Splitter {
     /// Like [`Self::split_buffer`], but files of unpartitioned Parquet share the memory of `results`.
     pub fn split_shared(&self, mut results: impl Buf, sink: SegmentSink<'_>) -> io::Result<()> {
         if self.format != RowFormat::Parquet {
-            return match self.as_one_file(&results) {
-                Some(file) => sink("", one_segment(file.bytes), file.rows),
-                None => self.split_stream(results.reader(), 1, sink),
-            };
+            return self.split_stream(results.reader(), 1, sink);
         }
         let mut groups = || {
             let len = results.has_remaining().then(|| results.try_get_u64_le()).transpose()?;
@@ -123,26 +138,9 @@ impl Splitter {
         self.split_parquet(&mut groups, 1, sink)
     }
 
-    /// Returns the only file of text results, or `None` if they need [`Self::split`].
-    fn as_one_file(&self, results: &dyn Buf) -> Option<TextFile> {
-        // A shard's results are a header and its rows.
-        let mut chunks = [IoSlice::new(&[]); 2];
-        results.chunks_vectored(&mut chunks);
-        let bytes: usize = chunks.iter().map(|chunk| chunk.len()).sum();
-        if !self.partition_by.is_empty() || results.remaining() != bytes || bytes >= HELD_BYTES_MAX {
-            return None;
-        }
-        let chunks = [&*chunks[0], &*chunks[1]];
-        let file = match self.format {
-            RowFormat::Csv => TextFile::from_csv(&chunks, self.delimiter),
-            _ => TextFile::from_lines(&chunks),
-        };
-        file.filter(|file| (1..=self.file_rows).contains(&file.rows))
-    }
-
     /// Calls `next` to buffer rows until it returns false, and passes each partition's buffered rows through `encode`
     /// to `sink`. If there are no rows at all, writes the file `empty`, so that the dataset has a schema.
-    fn write_files<T: Send>(
+    pub(super) fn write_files<T: Send>(
         &self,
         mut next: impl FnMut(&mut HeldRows<T>) -> io::Result<bool>,
         encode: impl Fn(Vec<T>) -> io::Result<Vec<Bytes>> + Sync,
@@ -164,10 +162,11 @@ impl Splitter {
                 }
             }
             has_rows |= held.rows > 0;
+            held.partitions.sort_unstable_by(|(one, ..), (other, ..)| one.cmp(other));
             map_in_order(
-                Vec::from_iter(held.partitions),
+                held.partitions,
                 threads,
-                &|(dirs, (items, rows))| (dirs, encode(items), rows),
+                &|(dirs, items, rows)| (dirs, encode(items), rows),
                 &mut |(dirs, file, rows)| sink(&dirs, file?, rows),
             )?;
         }
@@ -187,7 +186,7 @@ impl Splitter {
     }
 
     /// Returns the indexes of the partition columns, and of the columns that stay in the files.
-    fn column_indices(&self, names: &[&str]) -> io::Result<(Vec<usize>, Vec<usize>)> {
+    pub(super) fn column_indices(&self, names: &[&str]) -> io::Result<(Vec<usize>, Vec<usize>)> {
         let index = |wanted: &String| {
             names.iter().position(|name| name == wanted).ok_or_else(|| {
                 let names = names.join(", ");
@@ -207,7 +206,7 @@ impl Splitter {
     }
 
     /// Fails if a partition column is among `names` only with blanks around it.
-    fn check_blanks(&self, names: &[&str]) -> io::Result<()> {
+    pub(super) fn check_blanks(&self, names: &[&str]) -> io::Result<()> {
         for wanted in self.partition_by.iter().filter(|wanted| !names.contains(&wanted.as_str())) {
             if let Some(name) = names.iter().find(|name| name.trim() == wanted) {
                 return Err(io::Error::other(format!(
@@ -220,7 +219,7 @@ impl Splitter {
     }
 
     /// Fails if readers could not tell a partition column from another one, or from one of the `other` columns.
-    fn check_other_names<'n>(&'n self, other: impl Iterator<Item = &'n str>) -> io::Result<()> {
+    pub(super) fn check_other_names<'n>(&'n self, other: impl Iterator<Item = &'n str>) -> io::Result<()> {
         let keys = BTreeSet::from_iter(self.partition_by.iter().map(String::as_str));
         let headers = Vec::from_iter(other.chain(keys.iter().copied()).map(str::to_owned));
         let Some(key) = displaced(&headers, keys.len()) else { return Ok(()) };
@@ -229,75 +228,6 @@ impl Splitter {
              --rename or --drop one of them",
             variable_of(key)
         )))
-    }
-
-    fn split_csv(&self, results: impl BufRead, sink: SegmentSink<'_>) -> io::Result<()> {
-        let mut reader = csv::ReaderBuilder::new().delimiter(self.delimiter).from_reader(results);
-        let names = reader.headers()?.clone();
-        let (keys, others) = self.column_indices(&names.iter().collect::<Vec<_>>())?;
-        let line = |record: &csv::ByteRecord, indices: &[usize]| {
-            // A file with one column does not show its delimiter, so a cell is quoted if it has one that readers may guess.
-            let guessed = match indices {
-                [only] if !keys.is_empty() => record[*only].iter().copied().find(|byte| b",;\t|".contains(byte)),
-                _ => None,
-            };
-            csv_line(indices.iter().map(|index| &record[*index]), guessed.unwrap_or(self.delimiter))
-        };
-        let (header, mut record) = (line(names.as_byte_record(), &others), csv::ByteRecord::new());
-        let next = |held: &mut HeldRows<u8>| {
-            let is_row = reader.read_byte_record(&mut record)?;
-            if is_row {
-                if let Some(key) = keys.iter().find(|key| str::from_utf8(&record[**key]).is_err()) {
-                    return Err(io::Error::other(format!(
-                        "--partition-by: a value of column {:?} is not UTF-8; give the table's --encoding",
-                        &names[*key]
-                    )));
-                }
-                let (dirs, line) = (self.dirs(keys.iter().map(|key| &record[*key])), line(&record, &others));
-                held.add(dirs, line.iter().copied(), 1, line.len());
-            }
-            Ok(is_row)
-        };
-        let empty = line(names.as_byte_record(), &Vec::from_iter(0..names.len()));
-        self.write_files(next, |rows| Ok(one_segment([&header[..], &rows].concat())), 1, &empty, sink)
-    }
-
-    fn split_json(&self, results: impl BufRead, sink: SegmentSink<'_>) -> io::Result<()> {
-        let (mut lines, mut seen) = (results.split(b'\n'), vec![false; self.partition_by.len()]);
-        let mut has_rows = false;
-        let next = |held: &mut HeldRows<u8>| {
-            let Some(line) = lines.next().transpose()? else { return Ok(false) };
-            // Parse the line only to find its partition values. The line itself is copied unchanged, so it keeps its
-            // partition fields.
-            let json = (!seen.is_empty()).then(|| valid_json(&line)).transpose()?;
-            let object: Option<BTreeMap<String, &RawValue>> =
-                json.as_deref().map(serde_json::from_slice).transpose()?;
-            if let (Some(object), false) = (&object, has_rows) {
-                self.check_blanks(&Vec::from_iter(object.keys().map(String::as_str)))?;
-                let others = object.keys().filter(|name| !self.partition_by.contains(name));
-                self.check_other_names(others.map(String::as_str))?;
-            }
-            let values = self.partition_by.iter().zip(&mut seen).map(|(name, seen)| {
-                let own = object.as_ref().and_then(|object| object.get(name)).map(|value| value.get());
-                let value = own.or_else(|| nested_value(json.as_deref()?, name));
-                *seen |= value.is_some();
-                // Convert the JSON value to partition text: a string loses its quotes, and null becomes the empty
-                // string.
-                value
-                    .and_then(|value| serde_json::from_str(value).unwrap_or_else(|_| Some(value.to_owned())))
-                    .unwrap_or_default()
-            });
-            held.add(self.dirs(values), line.iter().chain(b"\n").copied(), 1, line.len());
-            has_rows = true;
-            Ok(true)
-        };
-        self.write_files(next, |rows| Ok(one_segment(rows)), 1, &[], sink)?;
-        match self.partition_by.iter().zip(seen).find(|(_, seen)| has_rows && !seen) {
-            Some((name, _)) => {
-                Err(io::Error::other(format!("--partition-by: the output has no column {name}; --set adds one")))
-            }
-            None => Ok(()),
-        }
     }
 
     fn split_parquet(
@@ -314,7 +244,7 @@ impl Splitter {
                 let Some(group) = groups()? else { return Ok(false) };
                 let rows =
                     ParquetRecordBatchReaderBuilder::try_new(group.clone())?.metadata().file_metadata().num_rows();
-                held.add(String::new(), [group.clone()], rows.cast_unsigned(), group.len());
+                held.add(self, std::iter::empty::<&[u8]>(), (rows.cast_unsigned(), group.len())).push(group);
                 Ok(true)
             };
             return self.write_files(
@@ -346,8 +276,7 @@ impl Splitter {
             let Some(partitions) = oldest else { return Ok(false) };
             group_bytes_max = group_bytes_max.max(partitions.iter().map(|(_, part)| part.bytes).sum());
             for (values, part) in partitions {
-                let (rows, bytes) = (part.rows.len() as u64, part.bytes);
-                held.add(self.dirs(values), [part], rows, bytes);
+                held.add(self, values.iter(), (part.rows.len() as u64, part.bytes)).push(part);
             }
             Ok(true)
         };
