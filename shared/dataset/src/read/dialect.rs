@@ -489,7 +489,8 @@ impl<R: Read> Read for Readable<R> {
         const REPLACED: &[u8] = "\u{fffd}".as_bytes();
         let count = self.source.read(buffer)?;
         let Some(encoding) = self.encoding else { return Ok(count) };
-        for byte in &buffer[..count] {
+        let first = if self.matched > 0 { Some(0) } else { memchr::memchr(REPLACED[0], &buffer[..count]) };
+        for byte in &buffer[first.unwrap_or(count)..count] {
             self.matched =
                 if *byte == REPLACED[self.matched] { self.matched + 1 } else { usize::from(*byte == REPLACED[0]) };
             if self.matched == REPLACED.len() {

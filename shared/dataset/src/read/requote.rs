@@ -47,6 +47,22 @@ impl<'a> StandardQuotes<'a> {
 }
 
 impl Syntax {
+    /// Appends the output for `bytes`, and returns the state after them.
+    fn convert(self, mut state: State, mut bytes: &[u8], out: &mut Vec<u8>) -> State {
+        let [quote, comment] = [self.quote, self.comment].map(|sign| sign.unwrap_or(b'"'));
+        loop {
+            if state == State::Plain && !self.skips_blanks {
+                // Text without these signs is unchanged, and its last byte alone decides the next state.
+                let len = memchr::memchr3(b'"', quote, comment, bytes).unwrap_or(bytes.len());
+                let (unchanged, rest) = bytes.split_at(len.saturating_sub(1));
+                out.extend_from_slice(unchanged);
+                bytes = rest;
+            }
+            let Some(byte) = bytes.split_off_first() else { return state };
+            state = self.step(state, *byte, out);
+        }
+    }
+
     /// Appends the output for `byte`, and returns the next state.
     fn step(self, state: State, byte: u8, out: &mut Vec<u8>) -> State {
         use State as S;
@@ -83,7 +99,7 @@ impl Read for StandardQuotes<'_> {
         while self.converted.is_empty() {
             let (bytes, mut out) = (self.source.fill_buf()?, Vec::from(std::mem::take(&mut self.converted)));
             let length = bytes.len();
-            self.state = bytes.iter().fold(self.state, |state, byte| self.syntax.step(state, *byte, &mut out));
+            self.state = self.syntax.convert(self.state, bytes, &mut out);
             self.source.consume(length);
             self.converted = out.into();
             if length == 0 {
@@ -94,5 +110,21 @@ impl Read for StandardQuotes<'_> {
             }
         }
         self.converted.read(buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn runs_of_text_are_converted_as_byte_by_byte(text in "[aa ,,'\"#\n]{0,40}", has_quote: bool, has_comment: bool) {
+            let (quote, comment) = (has_quote.then_some(b'\''), has_comment.then_some(b'#'));
+            let (syntax, mut out, mut expected) = (Syntax { delimiter: b',', quote, comment, skips_blanks: false }, Vec::new(), Vec::new());
+            let state = text.bytes().fold(State::LineStart, |state, byte| syntax.step(state, byte, &mut expected));
+            assert!(syntax.convert(State::LineStart, text.as_bytes(), &mut out) == state);
+            assert_eq!(out, expected);
+        }
     }
 }

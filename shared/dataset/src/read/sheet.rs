@@ -1,7 +1,7 @@
 //! Converts a sheet of a spreadsheet (xlsx, ods) to CSV, using cached values and ignoring display formats.
 
 use super::sheet_archive::{check_archive, damaged};
-use calamine::{Data, Dimensions, ExcelDateTime, Ods, Reader, Sheet, SheetType, SheetVisible, Xlsx};
+use calamine::{Data, DataType, Dimensions, ExcelDateTime, Ods, Reader, Sheet, SheetType, SheetVisible, Xlsx};
 use quipu_calc::render::write_csv_text;
 use quipu_calc::table::cell::{CellKind, classify};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +10,8 @@ use std::io::{self, Read, Seek, Write};
 /// The maximum numbers of rows and columns in a sheet that spreadsheet programs write.
 const ROWS_MAX: u32 = 1 << 20;
 const COLUMNS_MAX: u32 = 1 << 14;
+/// The memory for the cells of an xlsx sheet between two passes. A larger sheet is parsed for each pass.
+const KEPT_BYTES_MAX: usize = 64 << 20;
 const SECONDS_A_DAY: f64 = 86_400.0;
 
 /// A cell's zero-based `(row, column)` position.
@@ -66,7 +68,9 @@ pub(super) fn sheet_to_csv(
         book.load_tables().map_err(damaged)?;
     }
     first_with_values(&sheets, wanted, &mut |_, name| {
-        let merged = book.merge_cells_by_sheet_name(name).map_err(damaged)?;
+        // Finding them takes a pass over the sheet.
+        let merged = archive.may_have_merged_cells.then(|| book.merge_cells_by_sheet_name(name));
+        let merged = merged.transpose().map_err(damaged)?.unwrap_or_default();
         let own = archive.totals.iter().filter(|(table, _)| book.table_names_in_sheet(name).contains(&table));
         let totals: Vec<Dimensions> = own.map(|(_, cells)| *cells).collect();
         let mut cells = |visit: CellSink<'_>| {
@@ -76,8 +80,27 @@ pub(super) fn sheet_to_csv(
             }
             Ok(())
         };
-        convert(&mut cells, &merged, &totals, archive.wants_recalculation, &mut out)
+        convert(&mut cached(&mut cells, KEPT_BYTES_MAX), &merged, &totals, archive.wants_recalculation, &mut out)
     })
+}
+
+/// Returns a source that reads `cells` only once, if they fit in `bytes_max`.
+fn cached(cells: CellSource<'_>, bytes_max: usize) -> impl FnMut(CellSink<'_>) -> io::Result<()> {
+    let (mut kept, mut bytes) = (Vec::<(Position, Data, bool)>::new(), 0);
+    move |visit| {
+        if !kept.is_empty() {
+            return kept.iter().try_for_each(|(position, value, has_formula)| visit(*position, value, *has_formula));
+        }
+        cells(&mut |position, value, has_formula| {
+            bytes += size_of::<(Position, Data, bool)>() + value.get_string().map_or(0, str::len);
+            if bytes <= bytes_max {
+                kept.push((position, value.clone(), has_formula));
+            } else {
+                kept = Vec::new();
+            }
+            visit(position, value, has_formula)
+        })
+    }
 }
 
 /// The result of converting a sheet: its notes and warnings and the number of columns written, or `None` if the sheet
@@ -345,6 +368,30 @@ fn moment_text(moment: &ExcelDateTime) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cells_are_parsed_again_only_beyond_the_memory_limit() {
+        let sheet = Vec::from_iter((0..10).map(|row| ((row, 0), Data::String("x".repeat(100)), row % 2 == 0)));
+        for (bytes_max, expected) in [(2_000, 1), (1_000, 2), (0, 2)] {
+            let mut passes = 0;
+            let mut cells = |visit: CellSink<'_>| {
+                passes += 1;
+                sheet.iter().try_for_each(|(position, value, has_formula)| visit(*position, value, *has_formula))
+            };
+            let mut source = cached(&mut cells, bytes_max);
+            for _ in 0..2 {
+                let mut seen = Vec::new();
+                let mut visit = |position, value: &Data, has_formula| {
+                    seen.push((position, value.clone(), has_formula));
+                    Ok(())
+                };
+                source(&mut visit).unwrap();
+                assert_eq!(seen, sheet);
+            }
+            drop(source);
+            assert_eq!(passes, expected);
+        }
+    }
 
     #[test]
     fn ambiguous_float_in_a_decimal_comma_column_gets_a_trailing_zero() {

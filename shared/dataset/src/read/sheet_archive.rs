@@ -2,7 +2,7 @@
 
 use calamine::Dimensions;
 use quick_xml::events::{BytesStart, Event};
-use std::io::{self, BufReader, Read, Seek};
+use std::io::{self, BufReader, Read, Seek, Write};
 use zip::ZipArchive;
 
 /// The memory in bytes of one cell of an ods sheet, empty or not, while the sheet is read.
@@ -19,6 +19,33 @@ pub(super) struct ArchiveFacts {
     pub(super) totals: Vec<(String, Dimensions)>,
     /// Whether the xlsx file sets `fullCalcOnLoad`, which asks the program that opens it to compute the formulas.
     pub(super) wants_recalculation: bool,
+    /// Whether some entry has the name of the xlsx element for merged cells.
+    pub(super) may_have_merged_cells: bool,
+}
+
+/// Searches the bytes that are written to it for [`Self::WORD`].
+#[derive(Default)]
+struct MergeSearch {
+    /// The last bytes, in which the word may begin.
+    window: Vec<u8>,
+    is_found: bool,
+}
+
+impl MergeSearch {
+    const WORD: &[u8] = b"mergeCell";
+}
+
+impl Write for MergeSearch {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.window.extend_from_slice(bytes);
+        self.is_found |= memchr::memmem::find(&self.window, Self::WORD).is_some();
+        self.window.drain(..self.window.len().saturating_sub(Self::WORD.len()));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[derive(Default)]
@@ -56,7 +83,9 @@ pub(super) fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Resul
         let mut entry = archive.by_index(entry).map_err(damaged)?.take(bytes_left.saturating_add(1));
         let mut start = Vec::new();
         entry.by_ref().take(SMALL_PART_BYTES).read_to_end(&mut start).map_err(damaged)?;
-        let bytes = start.len() as u64 + io::copy(&mut entry, &mut io::sink()).map_err(damaged)?;
+        let mut search = MergeSearch::default();
+        let bytes = io::copy(&mut start.as_slice().chain(entry), &mut search).map_err(damaged)?;
+        facts.may_have_merged_cells |= search.is_found;
         bytes_left = bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
         // Identify each archive entry by its root XML element, because entries may have arbitrary names.
         let contains = |text: &str| String::from_utf8_lossy(&start).contains(text);
@@ -163,6 +192,22 @@ fn survey_ods(content: impl Read) -> io::Result<(u64, Vec<OdsSheet>)> {
                 }
             }
             _ => bytes += count(tag, "text:c")? * down * across,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_cells_are_found_across_writes() {
+        for (xml, is_merged) in [("</sheetData><x:mergeCells count=", true), ("<v>merge Cell</v>", false)] {
+            for chunk_bytes in 1..=xml.len() {
+                let mut search = MergeSearch::default();
+                xml.as_bytes().chunks(chunk_bytes).for_each(|chunk| search.write_all(chunk).unwrap());
+                assert_eq!(search.is_found, is_merged);
+            }
         }
     }
 }
