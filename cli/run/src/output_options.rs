@@ -116,7 +116,7 @@ impl OutputOptions {
         if self.rewrites_csv(format) {
             encoder = encode::chain(encoder, self.delimited(ui, format, delimiter));
         }
-        compressed(encoder, format, self.codec())
+        compressed(encoder, format, self.codec(), session.planner.config.worker.slots)
     }
 
     /// Opens the output file, standard output or the capture buffer. Refuses to write a binary `format` to a terminal.

@@ -36,11 +36,12 @@ pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
 }
 
 /// Returns an encoder that writes `format` compressed with `codec`. `plain` is the encoder without compression, which
-/// is wrapped for text and replaced for Parquet and Arrow.
+/// is wrapped for text and replaced for Parquet and Arrow. Text is compressed on up to `slots` cores.
 pub(crate) fn compressed(
     plain: Box<dyn Encoder>,
     format: Format,
     codec: Option<Codec>,
+    slots: u32,
 ) -> Result<Box<dyn Encoder>, Failure> {
     let refuse = |what: &str| Failure::usage(format!("--compression of {what}"));
     Ok(match (format, codec) {
@@ -51,7 +52,7 @@ pub(crate) fn compressed(
             encode::compressed_arrow(codec).ok_or_else(|| refuse("Arrow is none, lz4 or zstd"))?
         }
         (_, Some(codec)) => {
-            encode::compressed_text(plain, codec).ok_or_else(|| refuse("text is none, gzip or zstd"))?
+            encode::compressed_text_on(slots, plain, codec).ok_or_else(|| refuse("text is none, gzip or zstd"))?
         }
     })
 }

@@ -2,6 +2,7 @@
 
 use super::error::EncodeError;
 use super::fields::valid_json;
+use crate::tasks::OrderedTasks;
 use bytes::Bytes;
 use quipu_calc::render::{IpcJoiner, ParquetJoiner};
 use quipu_calc::table::TableError;
@@ -43,12 +44,22 @@ pub fn json_array() -> Box<dyn Encoder> {
 
 /// Compresses the output of `plain`. Returns `None` unless the codec is gzip or Zstandard.
 pub fn compressed_text(plain: Box<dyn Encoder>, codec: Codec) -> Option<Box<dyn Encoder>> {
+    compressed_text_on(1, plain, codec)
+}
+
+/// Like [`compressed_text`], on at most `slots` cores, or on all if it is 0. The bytes are the same.
+#[doc(hidden)]
+pub fn compressed_text_on(slots: u32, plain: Box<dyn Encoder>, codec: Codec) -> Option<Box<dyn Encoder>> {
+    let threads = if slots == 0 { quipu_calc::cores() } else { slots as usize };
+    let members = OrderedTasks::new(threads.min(COMPRESSING_THREADS_MAX));
     match codec {
-        Codec::Gzip | Codec::Zstd => Some(Box::new(CompressedText { plain, codec, text: Vec::new() })),
+        Codec::Gzip | Codec::Zstd => Some(Box::new(CompressedText { plain, codec, text: Vec::new(), members })),
         _ => None,
     }
 }
 
+/// Each thread holds a member and its compressor's state, a few MiB in all.
+const COMPRESSING_THREADS_MAX: usize = 8;
 /// The number of uncompressed bytes in each gzip member or Zstandard frame. A fixed size makes the file independent of
 /// how the results are chunked.
 const MEMBER_BYTES: usize = 1 << 20;
@@ -57,17 +68,26 @@ struct CompressedText {
     plain: Box<dyn Encoder>,
     codec: Codec,
     text: Vec<u8>,
+    members: OrderedTasks<Vec<u8>>,
 }
 
 impl Encoder for CompressedText {
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
         self.plain.push(bytes, &mut self.text)?;
         let whole = self.text.drain(..self.text.len() / MEMBER_BYTES * MEMBER_BYTES);
-        whole.as_slice().chunks(MEMBER_BYTES).try_for_each(|member| out.write_all(&self.codec.compress(member)?))
+        whole.as_slice().chunks(MEMBER_BYTES).try_for_each(|member| {
+            let (codec, member) = (self.codec, member.to_vec());
+            let oldest = self.members.push(Box::new(move || codec.compress(&member)))?;
+            out.write_all(&oldest.unwrap_or_default())
+        })
     }
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
         self.plain.finish(&mut self.text)?;
-        out.write_all(&self.codec.compress(&self.text)?)
+        let last = self.codec.compress(&self.text)?;
+        while let Some(member) = self.members.pop()? {
+            out.write_all(&member)?;
+        }
+        out.write_all(&last)
     }
 }
 
@@ -193,5 +213,23 @@ impl LineEncoder for JsonArray {
     }
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(if self.rows == 0 { b"[]\n" } else { b"\n]\n" })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compressed_text_is_the_same_on_any_number_of_cores() {
+        let text = Vec::from_iter((0..4 * MEMBER_BYTES + 5).map(|at| (at / 1_000) as u8));
+        let [one, three] = [1, 3].map(|slots| {
+            let (mut encoder, mut out) =
+                (compressed_text_on(slots, Box::new(Verbatim), Codec::Zstd).unwrap(), Vec::new());
+            text.chunks(700_000).for_each(|chunk| encoder.push(chunk, &mut out).unwrap());
+            encoder.finish(&mut out).unwrap();
+            out
+        });
+        assert!(one == three);
     }
 }

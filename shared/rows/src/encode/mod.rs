@@ -34,7 +34,8 @@ pub use chain::chain;
 pub use convert::convert;
 pub use delimited::delimited;
 pub use encoder::{
-    ByLine, Encoder, LineEncoder, Verbatim, arrow, compressed_arrow, compressed_text, json_array, parquet,
+    ByLine, Encoder, LineEncoder, Verbatim, arrow, compressed_arrow, compressed_text, compressed_text_on, json_array,
+    parquet,
 };
 pub use error::EncodeError;
 #[doc(hidden)]
