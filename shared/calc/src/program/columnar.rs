@@ -16,7 +16,7 @@ use quipu_spec::block::{Block, Column, RowState, Texts, Values};
 use quipu_spec::job::{ColumnType, Scalar, TableFormat, TableSchema};
 use quipu_table::columnar::{ColumnarFile, ColumnarReader, KeptPages, RowsRequest, Source, unfolded_bytes, unpack};
 use quipu_table::dataset::OpenParts;
-use quipu_table::render::{ColumnarWriteError, ColumnarWriter, ColumnsRenderer, OutputColumns, compacted};
+use quipu_table::render::{ColumnarWriteError, ColumnarWriter, ColumnsRenderer, OutputColumns, coded, compacted};
 use quipu_table::{TableError, TableFile};
 use std::ops::Range;
 use std::sync::Arc;
@@ -218,7 +218,7 @@ impl<'a> ColumnarRows<'a> {
             (None, Some(writer)) => {
                 let bytes = written_bytes(batch, values);
                 if out.is_unencoded() {
-                    return writer.keep(bytes, out, |columns| columns.convert_batch(batch, values));
+                    return writer.keep(bytes, out, |columns| columns.convert_coded(batch, values));
                 }
                 writer.write(bytes, out, |writer, out| writer.write_batch(block.first_row, batch, values, out))
             }
@@ -382,8 +382,9 @@ impl ChargedWriter {
         }
         // Buffers may be shared with the input or with other batches, so count only the rows' part of them.
         let sizes = batch.columns().iter().map(|column| column.to_data().get_slice_memory_size());
-        let bytes = sizes.sum::<Result<_, _>>().map_err(unwritable)?;
-        Ok(out.push(batch, bytes)?)
+        let bytes = sizes.sum::<Result<usize, _>>().map_err(unwritable)?;
+        let added: usize = batch.columns().iter().map(|column| coded::added_bytes(column)).sum();
+        Ok(out.push(batch, bytes + added)?)
     }
 
     fn finish(&mut self, out: &mut ShardText) -> Result<(), StepError> {

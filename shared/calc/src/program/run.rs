@@ -93,7 +93,7 @@ impl JobProgram {
     }
 
     /// Like [`Self::run_with`], but returns the rows of an Arrow output as record batches instead of encoding them. The
-    /// output's charge covers them.
+    /// output's charge covers them, also once their [dictionaries](quipu_table::render::coded) are decoded.
     #[doc(hidden)]
     pub fn run_unencoded(
         &self,

@@ -15,7 +15,8 @@ use quipu_calc::windows::WindowPass;
 pub struct ShardArguments {
     /// The counts and errors of the shard, and the memory charge for its rows.
     pub output: ProgramOutput,
-    /// The rows, of which the unreadable ones have no row number.
+    /// The rows, of which the unreadable ones have no row number. Strings may be
+    /// [dictionary-encoded](quipu_calc::render::coded) in some batches.
     pub batches: Vec<RecordBatch>,
 }
 

@@ -2,13 +2,15 @@
 //! shard, instead of once per row and pass.
 
 use super::groups::ScanGroups;
-use super::{key_rows, partition_members};
+use super::{decoded_batch, key_rows, partition_members};
 use crate::sort::{estimated_bytes, is_flat};
-use arrow_array::{RecordBatch, UInt32Array};
+use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_row::Row;
 use arrow_schema::ArrowError;
+use arrow_select::concat::concat_batches;
 use arrow_select::interleave::interleave_record_batch;
 use arrow_select::take::take_record_batch;
+use quipu_calc::render::coded::is_coded;
 use quipu_calc::windows::WindowScan;
 
 /// Encoding is abandoned beyond this number of keys, or with fewer rows per key, so that a failed attempt costs little.
@@ -27,25 +29,28 @@ pub(super) struct CodedKeys {
 impl CodedKeys {
     /// Encodes the keys of `scan` in the arguments of its pass. Returns `None` unless they repeat often.
     pub(super) fn new(scan: &WindowScan, batches: &[RecordBatch]) -> Result<Option<Self>, ArrowError> {
+        let has_row_sizes = |column: &ArrayRef| is_flat(column.data_type()) || is_coded(column);
         // A single batch is held without copying, so its keys could not be freed.
-        if scan.keys.is_empty() || batches.len() < 2 || !batches[0].columns().iter().all(|own| is_flat(own.data_type()))
-        {
+        if scan.keys.is_empty() || batches.len() < 2 || !batches[0].columns().iter().all(has_row_sizes) {
             return Ok(None);
         }
         let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
         let (mut groups, mut firsts, mut codes) = (ScanGroups::default(), Vec::new(), Vec::with_capacity(rows));
-        for (index, batch) in batches.iter().enumerate() {
-            let numbers = groups.numbers(scan, &batch.project(&scan.columns)?)?;
+        for batch in batches {
+            let (batch, known) = (batch.project(&scan.columns)?, groups.len());
+            let numbers = groups.numbers(scan, &batch)?;
             if groups.len() > KEYS_MAX.min(rows / ROWS_PER_KEY_MIN) {
                 return Ok(None);
             }
-            let mut rest = numbers.iter().enumerate();
-            for new in firsts.len()..groups.len() {
-                firsts.extend(rest.find(|(_, number)| **number as usize == new).map(|(row, _)| (index, row)));
+            if groups.len() > known || firsts.is_empty() {
+                let mut rest = numbers.iter().zip(0_u32..);
+                let first_row = |new| rest.find(|(number, _)| **number as usize == new).map(|(_, row)| row);
+                let rows = UInt32Array::from_iter_values((known..groups.len()).filter_map(first_row));
+                firsts.push(decoded_batch(&take_record_batch(&batch, &rows)?)?);
             }
             codes.extend(numbers.iter().map(|number| *number as u16));
         }
-        let entries = interleave_record_batch(&Vec::from_iter(batches), &firsts)?.project(&scan.columns)?;
+        let entries = concat_batches(firsts[0].schema_ref(), &firsts)?;
         let partitions = partition_members(scan, &entries)?.into_iter().map(|(_, entries)| entries).collect();
         Ok(Some(Self { entries, partitions, codes }))
     }
@@ -99,6 +104,7 @@ impl CodedKeys {
         }
         let mut rows = Vec::from_iter(firsts.into_iter().flatten().map(|(_, row)| row));
         rows.sort_unstable();
-        interleave_record_batch(&Vec::from_iter(batches), &rows)
+        let batches = batches.iter().map(decoded_batch).collect::<Result<Vec<_>, _>>()?;
+        interleave_record_batch(&Vec::from_iter(&batches), &rows)
     }
 }

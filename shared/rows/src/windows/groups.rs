@@ -4,6 +4,7 @@ use super::{group_keys, key_column};
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_schema::{ArrowError, DataType, TimeUnit};
 use quipu_calc::reduce::{KeyColumn, KeyNumbers};
+use quipu_calc::render::coded::{coded_texts, is_coded};
 use quipu_calc::render::column_of_array;
 use quipu_calc::windows::WindowScan;
 use quipu_spec::BLOCK_ROWS;
@@ -20,10 +21,12 @@ pub(super) struct ScanGroups {
     is_renumbered: bool,
 }
 
-/// Returns whether the values of a key of this type are distinct as a [`Column`], and short there.
-fn suits_column(ty: &DataType) -> bool {
+/// Returns whether the values of a key are distinct as a [`Column`], and short there.
+fn suits_column(key: &ArrayRef) -> bool {
     use DataType as T;
+    let ty = key.data_type();
     matches!(ty, T::Boolean | T::Int64 | T::Float64 | T::Date32 | T::Timestamp(TimeUnit::Microsecond, _) | T::Utf8)
+        || is_coded(key)
 }
 
 /// Returns the values and the null flags of a key whose type [suits](suits_column).
@@ -33,7 +36,7 @@ fn column_of(key: &ArrayRef) -> (Column, Option<Vec<bool>>) {
         (!valid.inner()).set_indices().for_each(|row| nulls[row] = true);
         nulls
     });
-    (column_of_array(key).expect("the type suits a column"), nulls)
+    (coded_texts(key).map(Column::String).or_else(|| column_of_array(key)).expect("the type suits a column"), nulls)
 }
 
 impl ScanGroups {
@@ -51,7 +54,7 @@ impl ScanGroups {
             self.groups.resize(1, 0);
             return Ok(vec![0; batch.num_rows()]);
         }
-        if scan.keys.clone().all(|index| suits_column(batch.column(index).data_type())) {
+        if scan.keys.clone().all(|index| suits_column(batch.column(index))) {
             return Ok(self.numbers_of(&Vec::from_iter(scan.keys.clone().map(|index| key_column(scan, batch, index)))));
         }
         let numbers = group_keys(scan, batch)?.iter().map(|key| self.keys.number_of_encoded(key.data())).collect();

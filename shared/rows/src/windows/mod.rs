@@ -38,6 +38,7 @@ use numbered::{NumberedRows, window_values};
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{canonical_floats, numeric_keys};
 use quipu_calc::reduce::ReduceError;
+use quipu_calc::render::coded::{decoded, is_coded};
 use quipu_calc::windows::{PARTITIONS, WindowScan};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::RowError;
@@ -107,6 +108,18 @@ impl ChunkCodec {
     }
 }
 
+/// Returns arguments with plain strings in place of the dictionaries that their shard has kept.
+fn decoded_batch(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+    if !batch.columns().iter().any(|column| is_coded(column)) {
+        return Ok(batch.clone());
+    }
+    let columns = batch.columns().iter().map(decoded).collect::<Result<Vec<_>, _>>()?;
+    let types = batch.schema_ref().fields().iter().zip(&columns);
+    let fields =
+        Vec::from_iter(types.map(|(field, own)| field.as_ref().clone().with_data_type(own.data_type().clone())));
+    RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)
+}
+
 /// Returns a column of a scan's arguments in an encoding whose bytes are equal for equal values.
 fn key_column(scan: &WindowScan, batch: &RecordBatch, index: usize) -> ArrayRef {
     let column = batch.column(index);
@@ -119,7 +132,8 @@ fn key_column(scan: &WindowScan, batch: &RecordBatch, index: usize) -> ArrayRef 
 /// Encodes each row's `keys` columns as bytes that compare in the rows' sort order. Each key is
 /// `(column index, is descending)`. Nulls come last.
 fn key_rows(scan: &WindowScan, batch: &RecordBatch, keys: &[(usize, bool)]) -> Result<Rows, ArrowError> {
-    let columns = Vec::from_iter(keys.iter().map(|(index, _)| key_column(scan, batch, *index)));
+    let columns = keys.iter().map(|(index, _)| decoded(&key_column(scan, batch, *index)));
+    let columns = columns.collect::<Result<Vec<_>, _>>()?;
     let field = |(column, (_, descending)): (&ArrayRef, &(usize, bool))| {
         SortField::new_with_options(
             column.data_type().clone(),

@@ -7,10 +7,11 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int64Type};
 use arrow_array::{ArrayRef, Int64Array, NullArray, RecordBatch, UInt16Array, UInt32Array, new_null_array};
 use arrow_buffer::ScalarBuffer;
-use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
+use arrow_schema::{ArrowError, Field, Schema, SchemaRef};
 use arrow_select::concat::concat;
 use arrow_select::take::take;
 use quipu_calc::lookup::WindowValues;
+use quipu_calc::render::coded::decoded;
 use quipu_spec::block::{Column, RowState, TextList, Texts, Values};
 use std::ops::Range;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ pub(super) struct NumberedRows {
 }
 
 impl NumberedRows {
-    /// Concatenates batches. Returns `None` if they have no rows.
+    /// Concatenates batches, and decodes their dictionaries. Returns `None` if they have no rows.
     pub(super) fn new(batches: &[RecordBatch]) -> Result<Option<Self>, ArrowError> {
         Self::with_columns(batches, &|_| true)
     }
@@ -49,7 +50,10 @@ impl NumberedRows {
         let len: usize = batches.iter().map(RecordBatch::num_rows).sum();
         let numbers = || batches.iter().flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values().iter());
         let Some((first, last)) = numbers().next().zip(numbers().next_back()) else { return Ok(None) };
-        let column = |index| concat(&Vec::from_iter(batches.iter().map(|batch| batch.column(index).as_ref())));
+        let column = |index| {
+            let parts = batches.iter().map(|batch| decoded(batch.column(index))).collect::<Result<Vec<_>, _>>()?;
+            concat(&Vec::from_iter(parts.iter().map(AsRef::as_ref)))
+        };
         let numbers = if (last + 1 - first) as usize == len {
             RowNumbers::Consecutive(*first..last + 1)
         } else {
@@ -57,14 +61,13 @@ impl NumberedRows {
         };
         let (mut types, mut columns) = (batches[0].schema(), Vec::new());
         for index in 1..types.fields().len() {
-            columns.push(if is_kept(index) {
-                column(index)?
-            } else {
+            let own = if is_kept(index) { column(index)? } else { Arc::new(NullArray::new(len)) };
+            if own.data_type() != types.field(index).data_type() {
                 let mut fields = types.fields().to_vec();
-                fields[index] = Arc::new(Field::new("", DataType::Null, true));
+                fields[index] = Arc::new(Field::new(fields[index].name(), own.data_type().clone(), true));
                 types = Arc::new(Schema::new(fields));
-                Arc::new(NullArray::new(len))
-            });
+            }
+            columns.push(own);
         }
         Ok(Some(Self { types, numbers, columns, codes: None }))
     }

@@ -171,7 +171,7 @@ impl<'a> PartitionScan<'a> {
         }
         let mut values = vec![Vec::new(); indexes.len()];
         gather_in_order(indexes, threads, &sorted_batch, &mut |index, (batch, groups)| {
-            values[index] = self.compute(&batch, &groups, &|row| rows.row_number(index, row))?;
+            values[index] = self.compute(&batch, &groups, &[], &|row| rows.row_number(index, row))?;
             held += values[index].iter().map(Array::get_array_memory_size).sum::<usize>();
             write(Vec::new(), self.memory_bytes() + held as u64)
         })?;
@@ -261,9 +261,18 @@ impl<'a> PartitionScan<'a> {
         if self.scan.is_reversed {
             spans.reverse();
         }
-        let mut chunks = Vec::new();
+        let (mut chunks, mut shifted) = (Vec::new(), Vec::new());
+        // Values may share the memory of held arguments, which outlive them.
+        if let ScanInput::Held(..) = chunk {
+            for (index, state) in self.running.iter_mut().enumerate() {
+                let ty = self.scan.types.field(1 + index).data_type();
+                shifted.push(state.shift(arguments_of(self.scan, index, &batch), ty)?);
+            }
+        }
         for (key, span) in spans {
             let rows = batch.slice(span.start, span.len());
+            let ready = shifted.iter().map(|all| all.as_ref().map(|all| all.slice(span.clone())).transpose());
+            let ready = ready.collect::<Result<Vec<_>, _>>()?;
             let groups = self.groups_of(&rows, known.as_ref().map(|all| all[span].to_vec()))?;
             if let Some(columns) = self.group_values(groups.len()) {
                 let (numbers, types) = (NumberedRows::new(&[rows.project(&[0])?])?, Arc::clone(&self.scan.types));
@@ -271,7 +280,8 @@ impl<'a> PartitionScan<'a> {
                 continue;
             }
             let (groups, numbers) = (groups.into(), rows.column(0));
-            let mut columns = self.compute(&rows, &groups, &|row| numbers.as_primitive::<Int64Type>().value(row))?;
+            let mut columns =
+                self.compute(&rows, &groups, &ready, &|row| numbers.as_primitive::<Int64Type>().value(row))?;
             columns.insert(0, Arc::clone(numbers));
             let values = RecordBatch::try_new(Arc::clone(&self.scan.types), columns)?;
             self.emit(key, values, &mut chunks)?;
@@ -352,11 +362,12 @@ impl<'a> PartitionScan<'a> {
     }
 
     /// Computes a column for each call from `batch`, the scan's next rows. Its first column has equal numbers for rows
-    /// with the same sort key.
+    /// with the same sort key. The running calls that have a column in `ready` have already seen these rows.
     fn compute(
         &mut self,
         batch: &RecordBatch,
         groups: &UInt32Array,
+        ready: &[Option<ArrayRef>],
         row_number: &dyn Fn(usize) -> i64,
     ) -> Result<Vec<ArrayRef>, WindowError> {
         let (mut columns, mut overflows) = (Vec::new(), Vec::new());
@@ -364,9 +375,12 @@ impl<'a> PartitionScan<'a> {
             columns.push(take(values, groups, None)?);
         }
         for (index, state) in self.running.iter_mut().enumerate() {
-            let arguments = batch.column(self.scan.values[index].clone().next().unwrap_or(0));
+            if let Some(Some(values)) = ready.get(index) {
+                columns.push(Arc::clone(values));
+                continue;
+            }
             match state.compute(
-                arguments,
+                arguments_of(self.scan, index, batch),
                 (groups.values(), self.groups.len()),
                 self.scan.types.field(1 + index).data_type(),
             )? {
@@ -380,6 +394,11 @@ impl<'a> PartitionScan<'a> {
         }
         Ok(columns)
     }
+}
+
+/// Returns the argument of a running call, or the first column for a call that counts rows.
+fn arguments_of<'b>(scan: &WindowScan, call: usize, batch: &'b RecordBatch) -> &'b ArrayRef {
+    batch.column(scan.values[call].clone().next().unwrap_or(0))
 }
 
 /// Gathers the batches at `indexes` on `threads` threads, and passes each with its index to `take`, in order.

@@ -8,6 +8,7 @@ use arrow_buffer::{ArrowNativeType, BooleanBuffer};
 use arrow_schema::ArrowError;
 use arrow_select::concat::concat;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The values of a scan without keys that have been read, but not yet returned.
@@ -25,7 +26,12 @@ impl DelayedValues {
     }
 
     /// Returns the value `offset` rows before each row of `array`, or with `is_lead` after it.
-    pub(super) fn shift(&mut self, array: &ArrayRef, offset: usize, is_lead: bool) -> Result<ArrayRef, ArrowError> {
+    pub(super) fn shift(
+        &mut self,
+        array: &ArrayRef,
+        offset: usize,
+        is_lead: bool,
+    ) -> Result<ShiftedValues, ArrowError> {
         let missing = (offset - self.rows).min(array.len());
         let mut results = vec![new_null_array(array.data_type(), missing)];
         (self.rows, self.bytes) = (self.rows + array.len(), self.bytes + part_bytes(array));
@@ -52,7 +58,31 @@ impl DelayedValues {
         if is_lead {
             results.reverse();
         }
-        concat(&Vec::from_iter(results.iter().map(AsRef::as_ref)))
+        Ok(ShiftedValues(results))
+    }
+}
+
+/// The shifted values of consecutive rows, as slices of the arguments.
+pub(super) struct ShiftedValues(Vec<ArrayRef>);
+
+impl ShiftedValues {
+    /// Returns the values of `rows`. They are copied only if they span several slices.
+    pub(super) fn slice(&self, rows: Range<usize>) -> Result<ArrayRef, ArrowError> {
+        let (mut parts, mut first) = (Vec::new(), 0);
+        for part in &self.0 {
+            let [start, end] = [rows.start, rows.end].map(|row| row.saturating_sub(first).min(part.len()));
+            parts.extend((start < end).then(|| part.slice(start, end - start)));
+            first += part.len();
+        }
+        if parts.is_empty() {
+            return Ok(self.0[0].slice(0, 0));
+        }
+        concat(&Vec::from_iter(parts.iter().map(AsRef::as_ref)))
+    }
+
+    /// Returns a copy of all values, which keeps no arguments in memory.
+    pub(super) fn to_array(&self) -> Result<ArrayRef, ArrowError> {
+        concat(&Vec::from_iter(self.0.iter().map(AsRef::as_ref)))
     }
 }
 
@@ -120,7 +150,9 @@ mod tests {
                 let own = state.shift(&column.slice(rows.start, rows.len()), offset, is_lead).unwrap();
                 let source = |row: usize| if is_lead { row.checked_add(offset) } else { row.checked_sub(offset) };
                 let expected = StringArray::from_iter(rows.map(|row| text(source(row)?)));
-                assert_eq!(own.as_string(), &expected, "offset {offset}, lead: {is_lead}");
+                assert_eq!(own.to_array().unwrap().as_string(), &expected, "offset {offset}, lead: {is_lead}");
+                let (first, len) = (expected.len() / 3, expected.len() / 2);
+                assert_eq!(own.slice(first..first + len).unwrap().as_string(), &expected.slice(first, len));
                 assert!(state.rows <= offset);
             }
         }

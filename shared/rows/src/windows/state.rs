@@ -1,7 +1,7 @@
 //! The running state of one call of a window function: converts Arrow arrays for the kernel of their type.
 
 use super::kernels::{Folded, GroupRank, OVERFLOWED, PreviousTexts, RunningKernel, ranks};
-use super::shift::{DelayedValues, NeighbourValues};
+use super::shift::{DelayedValues, NeighbourValues, ShiftedValues};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Date32Type, Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{
@@ -41,6 +41,15 @@ impl<'a> CallState<'a> {
         size_of_val(&*self.ranks) + self.floats.memory_bytes(0) + self.ints.memory_bytes(0) + texts + neighbours
     }
 
+    /// Like [`Self::compute`], but copies no values. Does nothing unless the call is a `lag` or `lead` without keys.
+    pub(super) fn shift(&mut self, arguments: &ArrayRef, ty: &DataType) -> Result<Option<ShiftedValues>, ArrowError> {
+        let WindowCall { function, keys, rows, .. } = self.call;
+        let is_shift = matches!(function, WindowFunction::Lag | WindowFunction::Lead);
+        (is_shift && keys.is_empty() && arguments.data_type() == ty)
+            .then(|| self.delayed.shift(arguments, *rows, *function == WindowFunction::Lead))
+            .transpose()
+    }
+
     /// Computes the call's results for the next rows, given each row's argument and group, and the total `count` of
     /// groups. The inner `Err` holds the index of the first row that overflows.
     ///
@@ -52,6 +61,9 @@ impl<'a> CallState<'a> {
         ty: &DataType,
     ) -> Result<Result<ArrayRef, usize>, ArrowError> {
         use WindowFunction::{DenseRank, FillForward, Lag, Lead, Mean, Rank, RowNumber, Sum, Unique};
+        if let Some(shifted) = self.shift(arguments, ty)? {
+            return shifted.to_array().map(Ok);
+        }
         let (is_total, has_values) = (self.call.rows == usize::MAX, arguments.null_count() == 0);
         Ok(Ok(match (self.call.function, arguments.data_type()) {
             (function @ (RowNumber | Unique | Rank | DenseRank), _) => {
@@ -70,9 +82,6 @@ impl<'a> CallState<'a> {
             (Sum, DataType::Int64) if is_total && (has_values || self.ints.has_one_value(count)) => {
                 let sums = self.ints.sums(&filled::<Int64Type>(arguments, 0), groups, count);
                 return Ok(sums.map(|sums| Arc::new(Int64Array::from(sums)) as ArrayRef));
-            }
-            (function @ (Lag | Lead), given) if self.call.keys.is_empty() && given == ty => {
-                self.delayed.shift(arguments, self.call.rows, function == Lead)?
             }
             (function @ (Lag | Lead), given @ (DataType::Float64 | DataType::Int64 | DataType::Timestamp(..)))
                 if self.call.rows == 1 && given == ty =>

@@ -192,6 +192,8 @@ fn window_values_from_in_memory_columns_match_encoded_chunks() {
         "cumsum(i * 0.1, i % 7 * 4096)",
         "lead(str(i), 2, str(i % 50))",
         "moving_mean(i, 3)",
+        "lag(i) + lag(i * 0.5, 5000) + cumsum(i)",
+        "lead(str(i), 3)",
         "rank(i % 13, i % 3, i % 2)",
         "over(sum(i * 0.1), i % 100)",
     ] {
@@ -400,6 +402,34 @@ fn text_job(formula: &str, texts: impl Iterator<Item = Option<String>>) -> (JobS
     };
     let file = Arc::new(TableFile::new(String::new(), file, None).unwrap());
     (JobSpec { format: RowFormat::Csv, ..JobSpec::new(kind) }, ProgramInput::File { file, offset: 0, len })
+}
+
+#[test]
+fn keys_that_keep_their_dictionaries_match_encoded_chunks() {
+    // The blocks in the middle have too many strings to keep a dictionary.
+    let text = |row: usize| (row % 7 != 3).then(|| format!("é{}", if row / 9_000 == 2 { row % 600 } else { row % 5 }));
+    let key = r#"if(i < 13000, if(i % 3 == 0, "", "x"), s)"#;
+    for formula in [
+        format!("cumsum(i, {key})"),
+        format!("over(max({key}), {key}, i % 2)"),
+        format!("rank(i % 13, {key}, dec(i % 2))"),
+        format!("lead({key}, 2)"),
+        "row_number(s)".into(),
+    ] {
+        let (spec, input) = text_job(&formula, (0..36_000).map(text));
+        let expected = output_of(&spec, &input, 36_000, Route::Encoded).unwrap();
+        for route in [Route::Partitions(u64::MAX), Route::Whole] {
+            assert!(output_of(&spec, &input, 36_000, route).unwrap() == expected, "{formula}, {route:?}");
+        }
+    }
+}
+
+#[test]
+fn few_distinct_strings_keep_their_dictionary() {
+    let (spec, input) = text_job("cumsum(i, s)", (0..5_000).map(|row| Some((row % 5).to_string())));
+    let program = JobProgram::compile(&spec, &FormulaLimits::default(), TierChoice::Auto).unwrap();
+    let arguments = arguments_of(&program.window_passes()[0], 0..5_000, &input);
+    assert!(is_coded(arguments.batches[0].column(2)));
 }
 
 /// Runs a job's first stage over one block in `mebibytes` of memory. Returns the first string column of its output.

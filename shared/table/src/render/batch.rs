@@ -5,6 +5,7 @@
 //! mix of ints and floats is float. Without a single type (tuples, branches of other mixed types), the column is text:
 //! strings as they are, other values as their JSON.
 
+use super::coded::coded_array;
 use super::layout::own_names;
 use super::{Cell, OutputCell, OutputLayout};
 use crate::{TableError, arrow_schema};
@@ -217,7 +218,7 @@ impl OutputColumns {
     /// # Errors
     /// The block does not have these columns.
     pub fn convert_block(&self, block: &Block, values: &[Values]) -> Result<RecordBatch, ArrowError> {
-        let arrays = self.arrays(values, |input, ty| input_array(block, input, ty))?;
+        let arrays = self.arrays(values, false, |input, ty| input_array(block, input, ty))?;
         RecordBatch::try_new(Arc::clone(&self.schema), self.without_holes(arrays, values)?)
     }
 
@@ -227,14 +228,21 @@ impl OutputColumns {
     /// # Errors
     /// A value does not fit the type of its computed column.
     pub fn convert_batch(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
-        let arrays = self.arrays(values, |input, _| batch.columns().get(input).cloned().map(Ok))?;
+        let arrays = self.arrays(values, false, |input, _| batch.columns().get(input).cloned().map(Ok))?;
+        self.with_types_of(self.without_holes(arrays, values)?)
+    }
+
+    /// Like [`Self::convert_batch`], but computed strings with a small dictionary [keep it](super::coded).
+    #[doc(hidden)]
+    pub fn convert_coded(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
+        let arrays = self.arrays(values, true, |input, _| batch.columns().get(input).cloned().map(Ok))?;
         self.with_types_of(self.without_holes(arrays, values)?)
     }
 
     /// Like [`Self::convert_batch`], but also keeps the rows that the output would omit. Their computed values are
     /// null.
     pub(super) fn convert_all_rows(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
-        self.with_types_of(self.arrays(values, |input, _| batch.columns().get(input).cloned().map(Ok))?)
+        self.with_types_of(self.arrays(values, false, |input, _| batch.columns().get(input).cloned().map(Ok))?)
     }
 
     fn with_types_of(&self, arrays: Vec<ArrayRef>) -> Result<RecordBatch, ArrowError> {
@@ -248,6 +256,7 @@ impl OutputColumns {
     fn arrays(
         &self,
         values: &[Values],
+        keeps_dictionaries: bool,
         input: impl Fn(usize, &DataType) -> Option<Result<ArrayRef, ArrowError>>,
     ) -> Result<Vec<ArrayRef>, ArrowError> {
         let mut results = self.results.iter();
@@ -255,7 +264,8 @@ impl OutputColumns {
             OutputCell::Input(position) => input(position, field.data_type()).unwrap_or_else(|| Err(missing())),
             OutputCell::Computed(formula) => {
                 let (result, values) = results.next().zip(values.get(formula)).ok_or_else(missing)?;
-                result.array(values)
+                let may_be_coded = keeps_dictionaries && *result == ResultColumn::Text;
+                may_be_coded.then(|| coded_array(values)).flatten().unwrap_or_else(|| result.array(values))
             }
         };
         self.layout.cells().iter().zip(self.schema.fields()).map(array).collect()
@@ -277,6 +287,11 @@ impl OutputColumns {
 /// Like `any`, without its early exit, which prevents vectorisation.
 fn has_state(states: &[RowState], is_wanted: impl Fn(&RowState) -> bool) -> bool {
     states.iter().fold(false, |is_found, state| is_found | is_wanted(state))
+}
+
+pub(super) fn nulls_of(states: &[RowState]) -> Option<NullBuffer> {
+    let has_nulls = has_state(states, |state| *state != RowState::Valid);
+    has_nulls.then(|| BooleanBuffer::collect_bool(states.len(), |row| states[row] == RowState::Valid).into())
 }
 
 fn missing() -> ArrowError {
@@ -320,10 +335,7 @@ impl ResultColumn {
     /// # Errors
     /// A value does not fit the type.
     pub fn array(self, values: &Values) -> Result<ArrayRef, ArrowError> {
-        let valid = |state: &RowState| *state == RowState::Valid;
-        let states = &values.states;
-        let has_nulls = has_state(states, |state| !valid(state));
-        let nulls = has_nulls.then(|| BooleanBuffer::collect_bool(states.len(), |row| valid(&states[row])).into());
+        let nulls = nulls_of(&values.states);
         let floats =
             if let (Self::Float, Column::Mixed(all)) = (self, &values.column) { mixed_floats(all) } else { None };
         let column = floats.as_ref().unwrap_or(&values.column);
@@ -345,7 +357,7 @@ impl ResultColumn {
             .states
             .iter()
             .enumerate()
-            .map(|(row, state)| if valid(state) { Cell::at(column, row) } else { Cell::Null });
+            .map(|(row, state)| if *state == RowState::Valid { Cell::at(column, row) } else { Cell::Null });
         let misfit = |cell: Cell<'_>| {
             let mut text = Vec::new();
             cell.json(&mut text);
@@ -462,7 +474,7 @@ pub fn decimal_array(values: &Decimals, nulls: Option<NullBuffer>, places: u8) -
 }
 
 /// Builds an Arrow array of strings, in which nulls have no bytes.
-fn text_array(texts: &Texts, nulls: Option<NullBuffer>) -> Result<StringArray, ArrowError> {
+pub(super) fn text_array(texts: &Texts, nulls: Option<NullBuffer>) -> Result<StringArray, ArrowError> {
     /// Strings up to this length are copied with the bytes after them, so that no branch depends on their length.
     const SHORT: usize = 16;
     let (buffer, mut spans) = match texts {

@@ -7,6 +7,8 @@
 //! for `8.0`. NaN and infinities are `NaN`, `inf` and `-inf`; JSON has them as strings, like dates and decimals.
 
 mod batch;
+#[doc(hidden)]
+pub mod coded;
 mod columnar;
 mod columns;
 mod compact;
