@@ -38,6 +38,34 @@ fn json_function_extracts_a_value_by_its_path() {
 }
 
 #[test]
+fn json_function_follows_the_last_equal_key_and_strict_pointers() {
+    let document = r#"{"a": {"b": 1}, "a": {"c": 2}, "~/": 3, "": {"": 4}, "\u0078": [5, [6]]}"#;
+    for (path, value) in [
+        ("a.b", None),
+        ("a.c", Some(2)),
+        ("/~0~1", Some(3)),
+        ("//", Some(4)),
+        ("x.00", Some(5)),
+        ("/x/00", None),
+        ("/x/+1/0", None),
+        ("/x/1/0", Some(6)),
+        ("$/x/0", None),
+    ] {
+        let found = eval_with(&format!("json(d, {path:?})"), &[("d", Scalar::String(document.into()))]);
+        assert_eq!(found, Ok(value.map_or(Scalar::Empty, Scalar::Int)), "{path}");
+    }
+}
+
+#[test]
+fn json_function_checks_the_values_beside_its_path() {
+    for other in ["1e999", r#""\ud83d""#, "[1,]", "1}{", &("[".repeat(200) + &"]".repeat(200))] {
+        let document = Scalar::String(format!(r#"{{"a": 1, "b": {other}}}"#));
+        let error = eval_with("json(d, \"a\")", &[("d", document)]).expect_err(other);
+        assert_eq!(error.code, ErrorCode::UnreadableText);
+    }
+}
+
+#[test]
 fn format_specifiers_are_applied() {
     for (arguments, text) in [
         (r#""{} and {}", 1, "b""#, "1 and b"),
