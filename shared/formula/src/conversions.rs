@@ -8,6 +8,7 @@ use super::numbers::out_of_range;
 use super::value::Value;
 use quipu_kernel::decimal;
 use quipu_kernel::math;
+use std::borrow::Cow;
 
 /// The maximum length of a string that is parsed as a number. No float needs this many digits.
 const NUMBER_BYTES_MAX: usize = 1100;
@@ -93,8 +94,10 @@ const APOSTROPHES: &[char] = &['\'', '\u{2019}'];
 /// Returns the format for a locale tag such as `de`, `de-CH` or `pt_BR`, or `None` if the tag is unknown.
 fn style(locale: &str) -> Option<NumberStyle> {
     let (language, region) = locale.split_once(['-', '_']).unwrap_or((locale, ""));
+    let is_usual = !language.bytes().any(|byte| byte.is_ascii_uppercase());
+    let language = if is_usual { Cow::Borrowed(language) } else { language.to_ascii_lowercase().into() };
     let style = |groups, point, short_groups| Some(NumberStyle { groups, point, short_groups });
-    match (language.to_ascii_lowercase().as_str(), region.to_ascii_uppercase().as_str()) {
+    match (&*language, region.to_ascii_uppercase().as_str()) {
         ("de" | "fr" | "it" | "en", "CH") | ("de", "LI") => style(APOSTROPHES, '.', false),
         ("es", "MX" | "US") => style(&[','], '.', false),
         ("en" | "hi", "IN") | ("hi", "") => style(&[','], '.', true),
@@ -130,6 +133,37 @@ fn without_currency(text: &str) -> &str {
     }
     let rest = text.trim_end_matches(is_part);
     if rest.len() < text.len() && is_currency(&text[rest.len()..]) { rest.trim_end() } else { text }
+}
+
+/// A fast path of [`read_number`], for a short ASCII number with at most a minus and a dollar sign before it.
+fn read_short_number(text: &str, style: &NumberStyle) -> Option<f64> {
+    /// A float holds any number of this many digits and any such power of ten, so their quotient is rounded only once.
+    const DIGITS_MAX: usize = 15;
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    let (mut units, mut divisor, mut digits) = (0_u64, None::<u64>, 0);
+    // The number of digits before the last separator of groups.
+    let mut grouped = None::<usize>;
+    let ends_group = |grouped: Option<usize>, digits: usize| grouped.is_none_or(|before| digits - before == 3);
+    for byte in unsigned.strip_prefix('$').unwrap_or(unsigned).bytes() {
+        match char::from(byte) {
+            '0'..='9' if digits < DIGITS_MAX => {
+                (units, divisor, digits) =
+                    (10 * units + u64::from(byte - b'0'), divisor.map(|own| 10 * own), digits + 1);
+            }
+            _ if divisor.is_some() || !ends_group(grouped, digits) => return None,
+            sign if sign == style.point => divisor = Some(1),
+            sign if sign == style.groups[0]
+                && !style.short_groups
+                && (1..=3).contains(&(digits - grouped.unwrap_or(0))) =>
+            {
+                grouped = Some(digits);
+            }
+            _ => return None,
+        }
+    }
+    let size = (digits > 0 && (divisor.is_some() || ends_group(grouped, digits)))
+        .then(|| units as f64 / divisor.unwrap_or(1) as f64)?;
+    Some(if unsigned.len() < text.len() { -size } else { size })
 }
 
 /// Parses a formatted number such as `1,234.50`, `(1.234,50 €)` or `-12 %`.
@@ -206,8 +240,31 @@ pub(super) fn parse_number(info: &FunctionInfo, argument: &Value, _: &Meter) -> 
         let message = format!("does not know the language \"{}\": write one such as en, de, fr or de-CH", echo(locale));
         out_of_range(info, &message)
     })?;
-    read_number(text, &style).map(Value::Float).ok_or_else(|| {
+    read_short_number(text, &style).or_else(|| read_number(text, &style)).map(Value::Float).ok_or_else(|| {
         let wanted = format!("a number of the language {}, as 1{}234{}5", echo(locale), style.groups[0], style.point);
         unreadable(info, text, &wanted)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn short_numbers_agree_with_the_general_parser(
+            texts in proptest::collection::vec("[-$]{0,2}[0-9]{0,4}([,. '][0-9]{3}){0,3}([,.][0-9]{0,9})?[,%]?", 20),
+        ) {
+            for (text, locale) in texts.iter().flat_map(|text| ["en", "de", "fr", "de-CH", "hi"].map(|own| (text, own))) {
+                let style = style(locale).unwrap();
+                let [short, general] = [read_short_number, read_number].map(|read| read(text, &style).map(f64::to_bits));
+                assert_eq!(short.or(general), general, "{text} in {locale}");
+            }
+        }
+    }
+
+    #[test]
+    fn amounts_of_money_are_short_numbers() {
+        assert_eq!(read_short_number("-$1,234,567.50", &style("en").unwrap()), Some(-1_234_567.5));
+    }
 }

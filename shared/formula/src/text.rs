@@ -72,11 +72,19 @@ fn check_separator(info: &FunctionInfo, by: &str) -> Result<(), ValueFailure> {
 pub(super) fn split(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
     let [text, by] = strings(info, argument)?;
     check_separator(info, by)?;
-    let count = text.matches(by).count() + 1;
+    // Searching for one byte needs none of the set-up of a substring search.
+    let sign = if let [byte] = *by.as_bytes() { Some(char::from(byte)) } else { None };
+    let count =
+        1 + sign.map_or_else(|| text.matches(by).count(), |sign| text.bytes().filter(|own| *own == sign as u8).count());
     let bytes = text.len() + count * ELEMENT_BYTES;
     meter.admit_bytes(bytes)?;
     meter.charge(bytes)?;
-    Ok(Value::Tuple(text.split(by).map(|part| Value::String(part.into())).collect()))
+    let (mut parts, part) = (Vec::with_capacity(count), |part: &str| Value::String(part.into()));
+    match sign {
+        Some(sign) => parts.extend(text.split([sign]).map(part)),
+        None => parts.extend(text.split(by).map(part)),
+    }
+    Ok(Value::Tuple(parts))
 }
 
 pub(super) fn part(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
@@ -107,14 +115,14 @@ pub(super) fn repeat(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Ou
 }
 
 pub(super) fn pad_left(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
-    pad(info, argument, meter, |text, fill| fill + text)
+    pad(info, argument, meter, true)
 }
 
 pub(super) fn pad_right(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
-    pad(info, argument, meter, |text, fill| text.to_owned() + &fill)
+    pad(info, argument, meter, false)
 }
 
-fn pad(info: &FunctionInfo, argument: &Value, meter: &Meter, join: fn(&str, String) -> String) -> Outcome {
+fn pad(info: &FunctionInfo, argument: &Value, meter: &Meter, is_left: bool) -> Outcome {
     let (text, width, fill) = match argument {
         Value::Tuple(elements) => match elements.as_slice() {
             [text, width] => (text, width, " "),
@@ -132,11 +140,16 @@ fn pad(info: &FunctionInfo, argument: &Value, meter: &Meter, join: fn(&str, Stri
     let bytes = text.len().saturating_add(missing.saturating_mul(fill.len_utf8()));
     meter.admit_bytes(bytes)?;
     meter.charge(bytes)?;
-    Ok(Value::String(join(text, std::iter::repeat_n(fill, missing).collect())))
+    let (mut padded, (before, after)) = (String::with_capacity(bytes), if is_left { ("", text) } else { (text, "") });
+    padded.push_str(before);
+    padded.extend(std::iter::repeat_n(fill, missing));
+    Ok(Value::String(padded + after))
 }
 
 pub(super) fn reverse(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
-    Ok(Value::String(string(info, argument)?.chars().rev().collect()))
+    let text = string(info, argument)?;
+    let ascii = text.is_ascii().then(|| String::from_utf8(text.bytes().rev().collect()).ok()).flatten();
+    Ok(Value::String(ascii.unwrap_or_else(|| text.chars().rev().collect())))
 }
 
 pub(super) fn character(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {

@@ -1,6 +1,57 @@
-//! String functions that allocate nothing. The tree-walking evaluator and the column kernels share them.
+//! String functions that allocate nothing for a row. The tree-walking evaluator and the column kernels share them.
 
 use memchr::memmem::Finder;
+use quipu_spec::block::Texts;
+
+/// Returns the first eight bytes of a string as a big-endian number, padded with zeros. Strings whose heads differ
+/// compare as their heads do.
+pub fn head(text: &str) -> u64 {
+    word_of(text.bytes())
+}
+
+/// Like [`head`], for the reversed bytes.
+pub fn tail(text: &str) -> u64 {
+    word_of(text.bytes().rev())
+}
+
+fn word_of(bytes: impl Iterator<Item = u8>) -> u64 {
+    bytes.zip((0..8).rev()).fold(0, |word, (byte, position)| word | u64::from(byte) << (8 * position))
+}
+
+/// Returns the bits of a [`head`] or a [`tail`] that a string of this length fills.
+#[inline(always)]
+pub fn word_mask(len: usize) -> u64 {
+    (u128::from(u64::MAX) << 64 >> (8 * len.min(8))) as u64
+}
+
+/// Returns the [`head`] of each string, without a branch on its length.
+pub fn heads(texts: &Texts) -> Vec<u64> {
+    words(texts, head, |buffer, (start, _)| buffer.get(start..)?.first_chunk().copied().map(u64::from_be_bytes))
+}
+
+/// Returns the [`tail`] of each string.
+pub fn tails(texts: &Texts) -> Vec<u64> {
+    words(texts, tail, |buffer, (_, end)| buffer.get(..end)?.last_chunk().copied().map(u64::from_le_bytes))
+}
+
+/// `load` reads the eight bytes at a span of the buffer. `exact` is for the few strings at the buffer's end.
+#[inline(always)]
+fn words(texts: &Texts, exact: fn(&str) -> u64, load: impl Fn(&[u8], (usize, usize)) -> Option<u64>) -> Vec<u64> {
+    let word = |buffer: &str, (start, end): (usize, usize)| match load(buffer.as_bytes(), (start, end)) {
+        Some(word) => word & word_mask(end.wrapping_sub(start)),
+        None => exact(&buffer[start..end]),
+    };
+    match texts {
+        Texts::Plain(list) => {
+            let (buffer, spans) = list.parts();
+            spans.iter().map(|span| word(buffer, *span)).collect()
+        }
+        Texts::Coded { dictionary, codes } => {
+            let (buffer, spans) = dictionary.parts();
+            codes.iter().map(|code| word(buffer, spans[*code as usize])).collect()
+        }
+    }
+}
 
 /// Returns the first `count` characters.
 #[inline]
@@ -189,6 +240,13 @@ mod tests {
     use super::*;
 
     proptest::proptest! {
+        #[test]
+        fn words_of_a_column_equal_those_of_its_strings(strings in proptest::collection::vec("[\0aé]{0,10}", 0..6)) {
+            let texts = Texts::from_iter(&strings);
+            assert_eq!(heads(&texts), Vec::from_iter(texts.iter().map(head)));
+            assert_eq!(tails(&texts), Vec::from_iter(texts.iter().map(tail)));
+        }
+
         #[test]
         fn parts_match_split(text in "[/a-cé]{0,70}", separator in "[/é]{1,2}", steps in 0..12_usize) {
             let number = steps as i64 + 1;

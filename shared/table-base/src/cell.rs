@@ -264,7 +264,7 @@ impl MomentKind {
     /// either.
     pub fn from_cell(cell: &[u8]) -> Option<Self> {
         let cell = trim(cell);
-        if let Some((_, has_offset)) = crate::plain::moments::timestamp(cell) {
+        if let Some((_, has_offset)) = quipu_kernel::calendar::fixed::timestamp(cell) {
             return Some(if has_offset { Self::Absolute } else { Self::Local });
         }
         let (date, time) = cell.split_at_checked(Self::DATE_BYTES)?;

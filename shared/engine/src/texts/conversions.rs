@@ -1,15 +1,16 @@
 //! Converts between strings, Unix times and other values without allocating. A row that this module declines is computed
-//! by the function's body, which defines the result and all errors.
+//! by the function's body, called directly or by the tree-walking evaluator. The body defines the result and all errors.
 
 use super::{CallArgument, TextLanes, TextLimits};
 use quipu_formula::{FUNCTIONS, ValueRef};
 use quipu_ir::RegisterType;
-use quipu_kernel::calendar::{DateUnit, write_day, write_moment};
+use quipu_kernel::calendar::{self, DateUnit, Precision, write_day, write_moment};
+use quipu_kernel::math::canonical;
 use quipu_spec::calendar::TIMESTAMPS;
 use std::fmt::Write;
 
-/// The longest string that is parsed here.
-const NUMBER_BYTES_MAX: usize = 32;
+/// The longest string that is parsed as a float here.
+const FLOAT_BYTES_MAX: usize = 512;
 
 /// A call of `str`, or of `format` with a constant pattern whose only placeholder is `{}`.
 pub(super) struct TextTemplate<'a> {
@@ -98,19 +99,52 @@ fn push_float(out: &mut String, float: f64) -> Option<()> {
     write!(out, "{float}").ok()
 }
 
-/// For a call of `int` or `float` on strings, returns a function from a row to the bits of its result.
-pub(super) fn number_parser<'a>(
+/// For a call that parses strings, with at most a constant pattern, returns a function from a row to the bits of its
+/// result. It declines hardly any row for which the body succeeds.
+pub(super) fn text_parser<'a>(
     function: u16,
     arguments: &[CallArgument<'a>],
 ) -> Option<impl Fn(usize) -> Option<u64> + use<'a>> {
-    let (is_int, texts) = match (FUNCTIONS[usize::from(function)].name, arguments) {
-        (name @ ("int" | "float"), [CallArgument::Text(texts)]) => (name == "int", *texts),
+    let (texts, pattern) = match *arguments {
+        [CallArgument::Text(texts)] => (texts, None),
+        [CallArgument::Text(texts), CallArgument::Text(TextLanes::All(pattern))] => (texts, Some(pattern)),
         _ => return None,
     };
-    Some(move |row| match texts.at(row) {
-        text if text.len() > NUMBER_BYTES_MAX => None,
-        text if is_int => text.parse().ok().map(i64::cast_unsigned),
-        text => text.parse().ok().filter(|float: &f64| !float.is_nan()).map(f64::to_bits),
+    let parse: fn(&str, &str) -> Option<i64> = match (FUNCTIONS[usize::from(function)].name, pattern) {
+        ("int", None) => |text, _| text.parse().or_else(|_| text.trim().parse()).ok(),
+        ("float", None) => |text, _| {
+            let float = (text.len() <= FLOAT_BYTES_MAX).then(|| text.parse().or_else(|_| text.trim().parse()))?;
+            float.ok().map(|float| canonical(float).to_bits().cast_signed())
+        },
+        ("timestamp", None) => |text, _| calendar::parse_timestamp(text.as_bytes()),
+        ("date_parse", Some(_)) => |text, pattern| calendar::parse_date_as(pattern, text).ok(),
+        ("timestamp_parse", Some(_)) => |text, pattern| calendar::parse_timestamp_as(pattern, text, None).ok(),
+        _ => return None,
+    };
+    Some(move |row| parse(texts.at(row), pattern.unwrap_or_default()).map(i64::cast_unsigned))
+}
+
+/// For `date_format` with a constant pattern and no zone, returns a function that appends the string of a row. That
+/// function appends nothing and returns false if it declines the row.
+pub(super) fn date_writer<'a>(
+    function: u16,
+    arguments: &[CallArgument<'a>],
+    fuel: u64,
+) -> Option<impl Fn(usize, &mut String) -> bool + use<'a>> {
+    let [CallArgument::Bits(ty, values), CallArgument::Text(TextLanes::All(pattern))] = *arguments else { return None };
+    let precision = match (FUNCTIONS[usize::from(function)].name, ty) {
+        ("date_format", RegisterType::Date) => Precision::Day,
+        ("date_format", RegisterType::Timestamp) => Precision::Microsecond,
+        _ => return None,
+    };
+    Some(move |row, out: &mut String| {
+        let start = out.len();
+        let is_written = calendar::simple::write(precision, values.at(row).cast_signed(), pattern, out).is_some()
+            && (out.len() - start) as u64 <= fuel;
+        if !is_written {
+            out.truncate(start);
+        }
+        is_written
     })
 }
 
@@ -229,15 +263,42 @@ mod tests {
     }
 
     #[test]
-    fn parsed_numbers_agree_with_the_bodies() {
-        for function in ["int", "float"].map(|name| function_index(name).unwrap() as u16) {
-            for number in ["7", "+007", "-0", "1.5e3", "9223372036854775808", "-inf", "-nan", "", "1,5"] {
-                let expected = match by_body(function, &[text(number)], (0, 0)) {
-                    Some(Scalar::Int(int)) => Some(int.cast_unsigned()),
-                    Some(Scalar::Float(float)) if !float.is_nan() => Some(float.to_bits()),
-                    _ => None,
-                };
-                assert_eq!(number_parser(function, &[text(number)]).unwrap()(0), expected, "{number}");
+    fn parsed_strings_agree_with_the_bodies() {
+        let numbers = ["7", " +007\n", "-0", "1.5e3", "9223372036854775808", "-inf", "-nan", "", "1,5"];
+        let times = ["2024-02-29", " 2024-02-29 10:00+01", "29.02.2024 10:00", "29.2.2024 9:00", "30.02.2024 10:00"];
+        let pattern = Some("%d.%m.%Y %H:%M");
+        let calls = [
+            ("int", None),
+            ("float", None),
+            ("timestamp", None),
+            ("date_parse", pattern),
+            ("timestamp_parse", pattern),
+        ];
+        for ((name, pattern), input) in
+            calls.iter().flat_map(|call| numbers.iter().chain(&times).map(move |own| (call, own)))
+        {
+            let function = function_index(name).unwrap() as u16;
+            let arguments = Vec::from_iter([*input].into_iter().chain(*pattern).map(text));
+            let expected = match by_body(function, &arguments, (0, 0)) {
+                Some(Scalar::Int(int) | Scalar::Date(int) | Scalar::Timestamp(int)) => Some(int.cast_unsigned()),
+                Some(Scalar::Float(float)) => Some(float.to_bits()),
+                _ => None,
+            };
+            assert_eq!(text_parser(function, &arguments).unwrap()(0), expected, "{name}({input})");
+        }
+    }
+
+    #[test]
+    fn formatted_dates_agree_with_the_body_under_any_fuel() {
+        let function = function_index("date_format").unwrap() as u16;
+        for (ty, fuel) in
+            [RegisterType::Date, RegisterType::Timestamp].into_iter().flat_map(|ty| (0..20).map(move |fuel| (ty, fuel)))
+        {
+            for pattern in ["%d.%m.%Y", "%F %T"] {
+                let (arguments, mut out) = ([CallArgument::Bits(ty, Lanes::All(20_000)), text(pattern)], String::new());
+                let is_written = date_writer(function, &arguments, fuel).unwrap()(0, &mut out);
+                assert_eq!(is_written, !out.is_empty());
+                assert_eq!(is_written.then_some(Scalar::String(out)), by_body(function, &arguments, (fuel, 100)));
             }
         }
     }

@@ -12,14 +12,16 @@ pub(super) use entries::EntryResults;
 pub(super) use memo::Memo;
 
 use super::lanes::{DecimalLanes, Lanes};
-use conversions::{TextTemplate, number_parser, unix_time_converter};
+use conversions::{TextTemplate, date_writer, text_parser, unix_time_converter};
 use foldhash::fast::RandomState;
 use quipu_formula::ValueRef;
 use quipu_ir::{BodyCall, Comparison, ExpensiveFunction, RegisterType, TextTest};
 use quipu_kernel::control::RunControl;
+use quipu_kernel::text::{head, heads, tail, tails, word_mask};
 use quipu_spec::block::{TextList, Texts};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
+use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -265,15 +267,20 @@ fn call_rows(
 fn call_body(function: u16, arguments: &[CallArgument<'_>], rows: &mut CallRows<'_>, target: Target<'_>) {
     let mut body = BodyCall::new(function, arguments.len(), rows.limits.fuel, rows.limits.text_bytes);
     let mut is_over = watch(rows.limits.control);
+    let (constant, varying): (Vec<_>, Vec<_>) = arguments.iter().enumerate().partition(|(_, own)| own.is_constant());
+    constant.iter().for_each(|(index, argument)| body.set(*index, argument.at(0)));
     let mut value = |row: usize| {
-        arguments.iter().enumerate().for_each(|(index, argument)| body.set(index, argument.at(row)));
+        varying.iter().for_each(|(index, argument)| body.set(*index, argument.at(row)));
         if is_over() { None } else { body.call() }
     };
     match target {
         Target::Text(out) => {
             let mut template = TextTemplate::new(function, arguments, rows.limits);
+            let write_date = date_writer(function, arguments, rows.limits.fuel);
             rows.texts(out, |row, buffer| {
-                if !template.as_mut().is_some_and(|template| template.write(row, buffer)) {
+                if !template.as_mut().is_some_and(|template| template.write(row, buffer))
+                    && !write_date.as_ref().is_some_and(|write| write(row, buffer))
+                {
                     let Scalar::String(text) = value(row)? else { return None };
                     buffer.push_str(&text);
                 }
@@ -286,10 +293,8 @@ fn call_body(function: u16, arguments: &[CallArgument<'_>], rows: &mut CallRows<
         Target::Bits(ty, out) if let Some(convert) = unix_time_converter(function, arguments) => {
             rows.values(out, |row| convert(row).or_else(|| bits_of(ty, &value(row)?)));
         }
-        Target::Bits(ty, out) => {
-            let parser = number_parser(function, arguments);
-            rows.values(out, |row| parser.as_ref().and_then(|parse| parse(row)).or_else(|| bits_of(ty, &value(row)?)));
-        }
+        Target::Bits(_, out) if let Some(parse) = text_parser(function, arguments) => rows.values(out, parse),
+        Target::Bits(ty, out) => rows.values(out, |row| bits_of(ty, &value(row)?)),
     }
 }
 
@@ -356,7 +361,31 @@ pub(super) fn answer(test: &TextTest, texts: &Texts, len: usize, answers: &mut V
         TextTest::IsOneOf(all) => {
             answer_with(texts, len, answers, membership(all.iter().map(String::as_str).collect()));
         }
-        _ => answer_with(texts, len, answers, |text| test.holds(text)),
+        _ if matches!(texts, Texts::Coded { dictionary, .. } if dictionary.len() < len) => {
+            answer_with(texts, len, answers, |text| test.holds(text));
+        }
+        TextTest::Compare(comparison, other) => {
+            let [before, after] = [Ordering::Less, Ordering::Greater].map(|order| comparison.holds(Some(order)));
+            let (heads, other) = (heads(texts), head(other));
+            answers.extend(heads[..len].iter().map(|head| u64::from(if *head < other { before } else { after })));
+            decide_rows(test, texts, answers, |row| heads[row] == other);
+        }
+        TextTest::StartsWith(part) | TextTest::EndsWith(part) => {
+            let is_prefix = matches!(test, TextTest::StartsWith(_));
+            let (words, wanted) = if is_prefix { (heads(texts), head(part)) } else { (tails(texts), tail(part)) };
+            let mask = word_mask(part.len());
+            answers.extend(words[..len].iter().map(|word| u64::from(word & mask == wanted)));
+            if part.len() > size_of::<u64>() || part.contains('\0') {
+                decide_rows(test, texts, answers, |row| words[row] & mask == wanted);
+            }
+        }
+    }
+}
+
+/// Evaluates a predicate on the whole strings of the rows for which eight bytes leave it open.
+fn decide_rows(test: &TextTest, texts: &Texts, answers: &mut [u64], is_open: impl Fn(usize) -> bool) {
+    for (answer, row) in answers.iter_mut().zip(0_usize..).filter(|(_, row)| is_open(*row)) {
+        *answer = test.holds(&texts[row]).into();
     }
 }
 
@@ -396,6 +425,26 @@ fn are_equal(a: &str, b: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{Arc, Comparison, TextList, TextTest, Texts, answer};
+
+    #[test]
+    fn orders_and_affixes_agree_with_whole_strings() {
+        use Comparison::{Greater, GreaterEqual, Less, LessEqual};
+        let text = |n: usize| ["a".repeat(n % 10), "a".repeat(n / 10 % 3 * 4)].join(["", "b", "é", "\0"][n / 30]);
+        let list: TextList = (0..120).map(text).collect();
+        let coded = Texts::Coded { dictionary: Arc::new(list.clone()), codes: (0..100).map(|n| n * 7 % 120).collect() };
+        let mut answers = Vec::new();
+        for (texts, literal) in
+            [&Texts::Plain(list.clone()), &coded].into_iter().flat_map(|texts| list.iter().map(move |own| (texts, own)))
+        {
+            let orders = [Less, LessEqual, Greater, GreaterEqual].map(|own| TextTest::Compare(own, literal.into()));
+            for test in
+                orders.into_iter().chain([TextTest::StartsWith(literal.into()), TextTest::EndsWith(literal.into())])
+            {
+                answer(&test, texts, 99, &mut answers);
+                assert_eq!(answers, Vec::from_iter(texts.iter().take(99).map(|text| u64::from(test.holds(text)))));
+            }
+        }
+    }
 
     #[test]
     fn equality_sees_a_difference_at_any_position() {

@@ -2,7 +2,11 @@
 //!
 //! [`quipu_spec::calendar`] defines their representation. Values outside [`DATES`] and [`TIMESTAMPS`] are invalid.
 
+#[doc(hidden)]
+pub mod fixed;
 mod pattern;
+#[doc(hidden)]
+pub mod simple;
 #[cfg(test)]
 mod tests;
 mod text;

@@ -1,14 +1,14 @@
 //! Dates and timestamps in user-defined formats, as in `strftime` and `strptime`.
 
 use super::text::microseconds_of;
-use super::{Precision, Zone};
+use super::{Precision, Zone, simple};
 use jiff::civil::{Date, DateTime, Time};
 use jiff::fmt::strtime::{self, BrokenDownTime};
 use jiff::tz::Offset;
 use quipu_spec::calendar::{MICROSECONDS_PER_DAY, TIMESTAMPS, civil, date_of};
 
 /// The maximum length of a pattern in bytes. Each byte of a pattern can expand to about 20 bytes of output.
-const PATTERN_BYTES_MAX: usize = 256;
+pub(super) const PATTERN_BYTES_MAX: usize = 256;
 
 /// An error in formatting or parsing with a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -69,14 +69,17 @@ pub fn has_only_date_fields(pattern: &str) -> bool {
 /// # Errors
 /// If the pattern is invalid.
 pub fn format(precision: Precision, value: i64, pattern: &str) -> Result<String, DatePatternError> {
+    let mut text = String::with_capacity(pattern.len() + 8);
+    simple::write(precision, value, pattern, &mut text)
+        .map_or_else(|| format_any(precision, value, pattern), |()| Ok(text))
+}
+
+pub(super) fn format_any(precision: Precision, value: i64, pattern: &str) -> Result<String, DatePatternError> {
     check(pattern)?;
     let (days, rest) = precision.split(value);
     let [year, month, day] = civil(days);
     let date = Date::new(year as i16, month as i8, day as i8)?;
     let seconds = rest / 1_000_000;
-    if let Some(text) = format_numbers(pattern, [year, month, day], (precision != Precision::Day).then_some(seconds)) {
-        return Ok(text);
-    }
     let mut parts = BrokenDownTime::from(date);
     if precision != Precision::Day {
         let nanoseconds = rest % 1_000_000 * 1_000;
@@ -95,38 +98,12 @@ pub fn format(precision: Precision, value: i64, pattern: &str) -> Result<String,
     Ok(parts.to_string(pattern)?)
 }
 
-/// A fast path for patterns whose only specifiers are `%Y`, `%m`, `%d`, `%H`, `%M` and `%S`.
-fn format_numbers(pattern: &str, [year, month, day]: [i64; 3], seconds: Option<i64>) -> Option<String> {
-    let digits = |number: i64| [b'0' + (number / 10) as u8, b'0' + (number % 10) as u8];
-    let (mut bytes, mut out) = (pattern.bytes(), Vec::with_capacity(pattern.len() + 2));
-    while let Some(byte) = bytes.next() {
-        if byte != b'%' {
-            out.push(byte);
-            continue;
-        }
-        let number = match bytes.next()? {
-            b'Y' => {
-                out.extend(digits(year / 100));
-                year % 100
-            }
-            b'm' => month,
-            b'd' => day,
-            b'H' => seconds? / 3600,
-            b'M' => seconds? / 60 % 60,
-            b'S' => seconds? % 60,
-            _ => return None,
-        };
-        out.extend(digits(number));
-    }
-    String::from_utf8(out).ok()
-}
-
 fn days_of(date: Date) -> Result<i64, DatePatternError> {
     let days = date_of(date.year().into(), date.month().into(), date.day().into());
     days.ok_or(DatePatternError::OutOfRange)
 }
 
-fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, DatePatternError> {
+pub(super) fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, DatePatternError> {
     check(pattern)?;
     // The parser's error message may quote the whole input text, so truncate the message.
     let parts = strtime::parse(pattern, text)
@@ -144,6 +121,9 @@ fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, DatePatternError> 
 /// # Errors
 /// If the pattern is invalid, or the text is not a matching date.
 pub fn parse_date_as(pattern: &str, text: &str) -> Result<i64, DatePatternError> {
+    if let Some((days, _)) = simple::parse(pattern, text) {
+        return Ok(days);
+    }
     let date = parse(pattern, text)?.to_date()?;
     days_of(date)
 }
@@ -154,21 +134,29 @@ pub fn parse_date_as(pattern: &str, text: &str) -> Result<i64, DatePatternError>
 /// # Errors
 /// If the pattern is invalid, or the text is not a matching timestamp.
 pub fn parse_timestamp_as(pattern: &str, text: &str, zone: Option<Zone>) -> Result<i64, DatePatternError> {
-    let parts = parse(pattern, text)?;
-    let moment = if let Some(moment) = parts.timestamp() {
-        moment.as_microsecond()
-    } else {
-        let both = parts.to_datetime()?;
-        let local = days_of(both.date())? * MICROSECONDS_PER_DAY + microseconds_of(both.time());
-        let named = match parts.iana_time_zone() {
-            Some(name) => Some(Zone::named(name).ok_or_else(|| DatePatternError::UnknownZone(name.to_owned()))?),
-            None => zone,
-        };
-        match (parts.offset(), named) {
-            (Some(offset), _) => local - 1_000_000 * i64::from(offset.seconds()),
-            (None, Some(zone)) => zone.moment(local),
-            (None, None) => local,
+    let moment = match simple::parse(pattern, text) {
+        Some((days, seconds)) => {
+            let local = days * MICROSECONDS_PER_DAY + seconds * 1_000_000;
+            zone.map_or(local, |zone| zone.moment(local))
         }
+        None => moment_of(&parse(pattern, text)?, zone)?,
     };
     Some(moment).filter(|moment| TIMESTAMPS.contains(moment)).ok_or(DatePatternError::OutOfRange)
+}
+
+pub(super) fn moment_of(parts: &BrokenDownTime, zone: Option<Zone>) -> Result<i64, DatePatternError> {
+    if let Some(moment) = parts.timestamp() {
+        return Ok(moment.as_microsecond());
+    }
+    let both = parts.to_datetime()?;
+    let local = days_of(both.date())? * MICROSECONDS_PER_DAY + microseconds_of(both.time());
+    let named = match parts.iana_time_zone() {
+        Some(name) => Some(Zone::named(name).ok_or_else(|| DatePatternError::UnknownZone(name.to_owned()))?),
+        None => zone,
+    };
+    Ok(match (parts.offset(), named) {
+        (Some(offset), _) => local - 1_000_000 * i64::from(offset.seconds()),
+        (None, Some(zone)) => zone.moment(local),
+        (None, None) => local,
+    })
 }

@@ -41,6 +41,14 @@ pub fn parse_timestamp(text: &[u8]) -> Option<i64> {
 
 /// Like [`parse_timestamp`], but interprets a text without an offset in `zone`.
 pub fn parse_timestamp_in(text: &[u8], zone: Option<Zone>) -> Option<i64> {
+    match (super::fixed::timestamp(text), zone) {
+        (Some((moment, true)), _) | (Some((moment, false)), None) => Some(moment),
+        (Some((local, false)), Some(zone)) => Some(zone.moment(local)).filter(|moment| TIMESTAMPS.contains(moment)),
+        (None, _) => parse_any_timestamp(text, zone),
+    }
+}
+
+pub(super) fn parse_any_timestamp(text: &[u8], zone: Option<Zone>) -> Option<i64> {
     let text = text.trim_ascii();
     let moment = |local: i64| Some(zone.map_or(local, |zone| zone.moment(local)));
     let found = if let Some(days) = calendar::parse_date(text) {

@@ -9,7 +9,7 @@ use crate::extremes::InputCell;
 use crate::json::write_cell_json;
 use crate::limits::INPUTS_MAX;
 use crate::prefetch::prefetch;
-use quipu_kernel::{decimal, math};
+use quipu_kernel::{decimal, math, text};
 use quipu_spec::block::Column;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Reduction, Scalar};
@@ -347,6 +347,9 @@ impl Aggregator for RankedAggregator {
         let mut best = included_rows(groups);
         if let Some(RankedRow { value: InputCell::String(worst), row: known, .. }) = state.rows.get(self.rows_max() - 1)
         {
+            let flip = if self.highest { u64::MAX } else { 0 };
+            let (heads, bound) = (text::heads(texts), text::head(worst) ^ flip);
+            best.retain(|row| heads[*row] ^ flip <= bound);
             best.retain(|row| by_rank(&texts[*row], worst).then_with(|| rows.number(*row).cmp(known)).is_le());
         }
         if best.len() > self.rows_max() {

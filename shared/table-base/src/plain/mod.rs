@@ -3,12 +3,12 @@
 //! Each parser accepts a subset of the grammar in [`crate::cell`], and gives the same values. The caller parses all
 //! other cells, and reports their errors.
 
-pub(crate) mod moments;
 mod numbers;
 mod texts;
 
 use crate::cell::{parse_decimal, parse_flag};
 use crate::csv_record::Field;
+use quipu_kernel::calendar::fixed;
 use quipu_spec::block::Column;
 use quipu_spec::job::{ColumnType, TableColumn};
 use texts::TextCodes;
@@ -32,10 +32,10 @@ impl PlainParser {
                 cells.iter().map_while(|cell| parse_decimal(cell.raw(bytes), places)).for_each(|one| values.push(one));
             }
             Column::Boolean(values) => extend(values, cells, |cell| parse(bytes, cell, parse_flag)),
-            Column::Date(values) => extend(values, cells, |cell| parse(bytes, cell, moments::date)),
+            Column::Date(values) => extend(values, cells, |cell| parse(bytes, cell, fixed::date)),
             Column::Timestamp(values) => {
                 let timestamp = |text: &[u8]| {
-                    let (microseconds, has_offset) = moments::timestamp(text)?;
+                    let (microseconds, has_offset) = fixed::timestamp(text)?;
                     (has_offset || !column.needs_offset).then_some(microseconds)
                 };
                 extend(values, cells, |cell| parse(bytes, cell, timestamp));

@@ -14,7 +14,7 @@ fn two_digits(tens: u8, ones: u8, end: i64) -> Option<i64> {
 
 /// Parses a date in exactly the format `2024-02-29`.
 #[inline(always)]
-pub(super) fn date(text: &[u8]) -> Option<i64> {
+pub fn date(text: &[u8]) -> Option<i64> {
     let [y0, y1, y2, y3, b'-', m0, m1, b'-', d0, d1] = *text else { return None };
     let year = 100 * two_digits(y0, y1, 100)? + two_digits(y2, y3, 100)?;
     let (month, day) = (two_digits(m0, m1, 13)?, two_digits(d0, d1, 32)?);
@@ -25,7 +25,7 @@ pub(super) fn date(text: &[u8]) -> Option<i64> {
 /// Parses a timestamp with minutes, and optionally with seconds and an offset. Returns its microseconds, and whether it
 /// has an offset. Returns `None` if it has a fraction of a microsecond.
 #[inline]
-pub(crate) fn timestamp(text: &[u8]) -> Option<(i64, bool)> {
+pub fn timestamp(text: &[u8]) -> Option<(i64, bool)> {
     let (day, time) = text.split_at_checked(10)?;
     let [b'T' | b' ', h0, h1, b':', m0, m1, ref rest @ ..] = *time else { return None };
     let (microseconds, offset) = seconds(rest)?;
@@ -64,8 +64,7 @@ fn seconds(text: &[u8]) -> Option<(i64, &[u8])> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cell::MomentKind;
-    use quipu_kernel::calendar::{parse_date, parse_timestamp};
+    use crate::calendar::text::{parse_any_timestamp, parse_date};
 
     #[test]
     fn dates_agree_with_the_general_parser() {
@@ -99,7 +98,8 @@ mod tests {
             for (at, byte) in (0..valid.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
                 let mut text = valid.as_bytes().to_vec();
                 text[at] = byte;
-                let general = parse_timestamp(&text).map(|moment| (moment, MomentKind::has_offset(&text)));
+                let has_offset = text[10..].iter().any(|byte| b"Zz+-".contains(byte));
+                let general = parse_any_timestamp(&text, None).map(|moment| (moment, has_offset));
                 assert_eq!(timestamp(&text).or(general), general, "{text:?}");
             }
         }
