@@ -12,11 +12,12 @@
     python3 benches/tpch keys        six jobs on the trips and the orders with many groups in random order
     python3 benches/tpch windows     ten jobs on the orders with window functions
     python3 benches/tpch lookups     six jobs on the orders with a lookup
-    python3 benches/tpch dialects    one job on CSV with NA for nulls, without a header, and compressed
+    python3 benches/tpch dialects    one job on CSV with NA for nulls, no header or gzip, and on a JSON array
     python3 benches/tpch wide        five jobs on wide decimals, unsigned ints and INT96 timestamps
     python3 benches/tpch layouts     seven jobs on the orders with nested columns, other encodings, and in 200 files
     python3 benches/tpch columns     seven jobs on tables of 200 and 300 columns
     python3 benches/tpch exports     seven conversions of a million orders to CSV and JSON lines
+    python3 benches/tpch cleaning    nine functions that parse, format or split the strings of 2 million orders
 
 All three read the same file and write the result to a file, groups in key order. The results are compared. Quipu's
 time includes its start; the peers run in this process. Each time is the best of several turns.
@@ -35,6 +36,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+import cleaning
 import columns
 import dialects
 import exports
@@ -58,7 +60,8 @@ TOLERANCE = 1e-9
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     suites = ["tpch", "filters", "h2o", "floats", "trips", "files"]
-    suites += ["variations", "texts", "keys", "windows", "lookups", "dialects", "wide", "layouts", "columns", "exports"]
+    suites += ["variations", "texts", "keys", "windows", "lookups", "dialects", "wide", "layouts", "columns"]
+    suites += ["exports", "cleaning"]
     parser.add_argument("suite", choices=suites)
     parser.add_argument("only", nargs="*", help="names of jobs")
     parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
@@ -119,7 +122,7 @@ def suite() -> list[jobs.Job]:
         every = lookups.lookups(generated("lookups", lambda data: lookups.write_tables(data, orders)), orders, polars)
     elif args.suite == "dialects":
         orders = order_tables() / "duckdb.parquet"
-        data = generated("dialects", lambda data: dialects.write_tables(data, orders))
+        data = generated("converted", lambda data: dialects.write_tables(data, orders))
         every = dialects.dialects(data, orders, polars)
     elif args.suite == "wide":
         orders = order_tables() / "duckdb.parquet"
@@ -132,6 +135,9 @@ def suite() -> list[jobs.Job]:
     elif args.suite == "exports":
         orders = order_tables() / "duckdb.parquet"
         every = exports.exports(generated("exports", lambda data: exports.write_tables(data, orders)), polars)
+    elif args.suite == "cleaning":
+        orders = order_tables() / "duckdb.parquet"
+        every = cleaning.cleaning(generated("cleaning", lambda data: cleaning.write_table(data, orders)), polars)
     else:
         table = args.data / f"{args.suite}.parquet"
         if not table.exists():
