@@ -110,7 +110,7 @@ pub(super) fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, DatePat
         .map_err(|error| DatePatternError::Invalid(format!("{:.300}", error.to_string())))?;
     // Detect years written with fewer than four digits, because `%Y` would parse "24" as the year 24.
     let is_short = parts.year().is_some_and(|year| (0..1000).contains(&year) && !text.contains(&format!("{year:04}")));
-    if is_short && pattern.contains("%Y") {
+    if is_short && (pattern.contains("%Y") || specifiers(pattern).any(|letter| letter == b'F')) {
         return Err(DatePatternError::ShortYear);
     }
     Ok(parts)

@@ -296,3 +296,11 @@ fn date_patterns_follow_strftime_rules() {
     assert_eq!(parse_date_as("%d %b %Y", "29 feb 2024"), Ok(date("2024-02-29")));
     assert!(parse_date_as("%a %F", "Mon 2024-02-29").is_err());
 }
+
+#[test]
+fn every_pattern_with_a_full_year_refuses_a_short_one() {
+    for pattern in ["%Y-%m-%d", "%F"] {
+        assert_eq!(parse_date_as(pattern, "24-02-01"), Err(DatePatternError::ShortYear));
+        assert_eq!(parse_date_as(pattern, "0024-02-01"), Ok(date("0024-02-01")));
+    }
+}
