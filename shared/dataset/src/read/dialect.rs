@@ -378,7 +378,7 @@ impl Dialect {
             .strip_bom(true)
             .utf8_passthru(true)
             .build(unpacked);
-        let (head, mut decoded) = with_head(Readable { source: decoded, encoding, matched: 0 })?;
+        let (head, mut decoded) = with_head(Readable { source: decoded, encoding, matched: 0, lines: 0 })?;
         let line_end = if head.contains(&b'\r') && !head.contains(&b'\n') { b'\r' } else { b'\n' };
         let mut skipped = 0;
         while skipped < self.skip_lines.unwrap_or(0) && decoded.skip_until(line_end)? > 0 {
@@ -482,6 +482,8 @@ struct Readable<R> {
     encoding: Option<&'static Encoding>,
     /// How many bytes of the UTF-8 sequence for U+FFFD have just been read, so that the sequence is found across reads.
     matched: usize,
+    /// The number of line feeds in earlier reads.
+    lines: usize,
 }
 
 impl<R: Read> Read for Readable<R> {
@@ -490,16 +492,19 @@ impl<R: Read> Read for Readable<R> {
         let count = self.source.read(buffer)?;
         let Some(encoding) = self.encoding else { return Ok(count) };
         let first = if self.matched > 0 { Some(0) } else { memchr::memchr(REPLACED[0], &buffer[..count]) };
-        for byte in &buffer[first.unwrap_or(count)..count] {
+        let lines_before = |at: usize| self.lines + memchr::memchr_iter(b'\n', &buffer[..at]).count();
+        for (byte, at) in buffer[..count].iter().zip(0..).skip(first.unwrap_or(count)) {
             self.matched =
                 if *byte == REPLACED[self.matched] { self.matched + 1 } else { usize::from(*byte == REPLACED[0]) };
             if self.matched == REPLACED.len() {
                 return Err(io::Error::other(format!(
-                    "some of its bytes are not valid {}; set the encoding with --encoding",
+                    "some bytes in line {} are not valid {}; set the encoding with --encoding",
+                    lines_before(at) + 1,
                     encoding.name()
                 )));
             }
         }
+        self.lines = lines_before(count);
         Ok(count)
     }
 }
@@ -608,6 +613,8 @@ mod tests {
         let unmarked: Vec<u8> = "a,é\n".encode_utf16().flat_map(u16::to_be_bytes).collect();
         assert_eq!(copied("", &unmarked).as_deref(), Ok("a,é\n"));
         assert!(copied("--encoding shift_jis", b"a\xff\xfe,1\n").unwrap_err().contains("not valid Shift_JIS"));
+        let late = [&b"1,x\n".repeat(60_000)[..], b"2,\x81 \n"].concat();
+        assert!(copied("--encoding shift_jis", &late).unwrap_err().contains("in line 60001 "));
         assert_eq!(TextEncoding::for_label("klingon"), None);
     }
 

@@ -200,6 +200,10 @@ impl JsonRows {
                     let hint = if what == "object" { "; if each object is a row, give --json-key ''" } else { "" };
                     return Err(io::Error::other(format!("the file has data after the end of the JSON {what}{hint}")));
                 }
+                // These may be rows after a bracket that has closed their array too early.
+                Token::Open if rows_depth == 2 && before == 1 && previous != b':' => {
+                    return Err(io::Error::other("a value in the JSON object has no key; a bracket may be misplaced"));
+                }
                 // A page without rows may be `{}`, or have a null in place of the array.
                 Token::Close if (before, previous) == (1, b'{') && rows_depth == 2 => is_empty = true,
                 Token::Other if (before, previous, byte) == (1, b':', b'n') && rows_depth == 2 => {
@@ -330,6 +334,15 @@ impl Walker {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rows_after_the_end_of_their_array_are_an_error() {
+        let below = JsonRows::Below { key: "k".into(), is_chosen: false };
+        for text in [r#"{"k":[{"a":1}],{"a":2}}"#, r#"{"k":[{"a":1}},{"a":2}]}"#, r#"{"k":[{"a":1}] [{"a":2}]}"#] {
+            let error = below.write_lines(text.as_bytes(), &mut Vec::new()).unwrap_err();
+            assert!(error.to_string().contains("has no key"), "{text}: {error}");
+        }
+    }
 
     proptest::proptest! {
         #[test]

@@ -67,7 +67,7 @@ pub(super) fn sheet_to_csv(
     if !archive.totals.is_empty() {
         book.load_tables().map_err(damaged)?;
     }
-    first_with_values(&sheets, wanted, &mut |_, name| {
+    let mut facts = first_with_values(&sheets, wanted, &mut |_, name| {
         // Finding them takes a pass over the sheet.
         let merged = archive.may_have_merged_cells.then(|| book.merge_cells_by_sheet_name(name));
         let merged = merged.transpose().map_err(damaged)?.unwrap_or_default();
@@ -81,7 +81,11 @@ pub(super) fn sheet_to_csv(
             Ok(())
         };
         convert(&mut cached(&mut cells, KEPT_BYTES_MAX), &merged, &totals, archive.wants_recalculation, &mut out)
-    })
+    })?;
+    facts.warnings.extend(archive.broken_sheet.map(|entry| {
+        format!("the sheet in its entry {entry:?} is cut off or damaged, and may lack rows or merged cells; get a new copy of the file")
+    }));
+    Ok(facts)
 }
 
 /// Returns a source that reads `cells` only once, if they fit in `bytes_max`.

@@ -9,6 +9,8 @@ use zip::ZipArchive;
 const CELL_BYTES: u64 = 64;
 /// The number of bytes that are inspected at the start of each archive entry.
 const SMALL_PART_BYTES: u64 = 1 << 20;
+/// The longest namespace prefix of a sheet's elements that is searched for.
+const PREFIX_BYTES_MAX: usize = 64;
 
 /// Metadata from a spreadsheet's archive, other than the cell values.
 #[derive(Default)]
@@ -21,25 +23,34 @@ pub(super) struct ArchiveFacts {
     pub(super) wants_recalculation: bool,
     /// Whether some entry has the name of the xlsx element for merged cells.
     pub(super) may_have_merged_cells: bool,
+    /// The first entry with an xlsx sheet that has no end, or whose cells end twice. `calamine` reads such a sheet in part.
+    pub(super) broken_sheet: Option<String>,
 }
 
-/// Searches the bytes that are written to it for [`Self::WORD`].
-#[derive(Default)]
-struct MergeSearch {
-    /// The last bytes, in which the word may begin.
+/// Counts three words in the bytes that are written to it.
+struct WordCounts {
+    words: [String; 3],
+    counts: [usize; 3],
+    /// The last bytes, in which a word may begin.
     window: Vec<u8>,
-    is_found: bool,
 }
 
-impl MergeSearch {
-    const WORD: &[u8] = b"mergeCell";
+impl WordCounts {
+    fn new(words: [String; 3]) -> Self {
+        Self { words, counts: [0; 3], window: Vec::new() }
+    }
 }
 
-impl Write for MergeSearch {
+impl Write for WordCounts {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (searched, mut longest) = (self.window.len(), 0);
         self.window.extend_from_slice(bytes);
-        self.is_found |= memchr::memmem::find(&self.window, Self::WORD).is_some();
-        self.window.drain(..self.window.len().saturating_sub(Self::WORD.len()));
+        for (word, count) in self.words.iter().zip(&mut self.counts) {
+            let unsearched = &self.window[(searched + 1).saturating_sub(word.len())..];
+            *count += memchr::memmem::find_iter(unsearched, word).count();
+            longest = longest.max(word.len());
+        }
+        self.window.drain(..self.window.len().saturating_sub(longest));
         Ok(bytes.len())
     }
 
@@ -83,14 +94,24 @@ pub(super) fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Resul
         let mut entry = archive.by_index(entry).map_err(damaged)?.take(bytes_left.saturating_add(1));
         let mut start = Vec::new();
         entry.by_ref().take(SMALL_PART_BYTES).read_to_end(&mut start).map_err(damaged)?;
-        let mut search = MergeSearch::default();
-        let bytes = io::copy(&mut start.as_slice().chain(entry), &mut search).map_err(damaged)?;
-        facts.may_have_merged_cells |= search.is_found;
-        bytes_left = bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
         // Identify each archive entry by its root XML element, because entries may have arbitrary names.
+        let root = root_element(&start);
+        let prefix = root.as_ref().and_then(|root| root.name().0.strip_suffix("worksheet"));
+        let prefix = prefix.filter(|prefix| prefix.len() <= PREFIX_BYTES_MAX).unwrap_or_default();
+        let mut words =
+            WordCounts::new(["mergeCell".into(), format!("</{prefix}sheetData"), format!("</{prefix}worksheet")]);
+        let bytes = io::copy(&mut start.as_slice().chain(&mut entry), &mut words).map_err(damaged)?;
+        bytes_left = bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
+        let [merges, cell_ends, sheet_ends] = words.counts;
+        facts.may_have_merged_cells |= merges > 0;
         let contains = |text: &str| String::from_utf8_lossy(&start).contains(text);
-        let Some(root) = root_element(&start) else { continue };
+        let Some(root) = root else { continue };
         match root.name().0.rsplit(':').next() {
+            Some("worksheet") if cell_ends > 1 || sheet_ends == 0 => {
+                facts
+                    .broken_sheet
+                    .get_or_insert_with(|| String::from_utf8_lossy(entry.get_ref().name_raw()).into_owned());
+            }
             Some("workbook") => (is_xlsx, facts.wants_recalculation) = (true, contains("fullCalcOnLoad=\"1\"")),
             Some("table") => facts.totals.extend(totals_of_table(&root)),
             Some("manifest") if contains("encryption-data") => {
@@ -201,13 +222,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merged_cells_are_found_across_writes() {
-        for (xml, is_merged) in [("</sheetData><x:mergeCells count=", true), ("<v>merge Cell</v>", false)] {
-            for chunk_bytes in 1..=xml.len() {
-                let mut search = MergeSearch::default();
-                xml.as_bytes().chunks(chunk_bytes).for_each(|chunk| search.write_all(chunk).unwrap());
-                assert_eq!(search.is_found, is_merged);
+    fn words_are_counted_once_across_writes() {
+        let text = "abc</x:long word>abcabc ab c</x:long word";
+        for chunk_bytes in 1..=text.len() {
+            let mut words = WordCounts::new(["abc", "</x:long word", "z"].map(String::from));
+            text.as_bytes().chunks(chunk_bytes).for_each(|chunk| words.write_all(chunk).unwrap());
+            assert_eq!(words.counts, [3, 2, 0]);
+        }
+    }
+
+    #[test]
+    fn sheet_without_an_end_or_with_two_ends_of_its_cells_is_broken() {
+        for (sheet, is_broken) in [
+            ("<worksheet><sheetData/></worksheet>\n", false),
+            ("<x:worksheet><x:sheetData></x:sheetData></x:worksheet>", false),
+            ("<worksheet><sheetData></sheetData>", true),
+            ("<x:worksheet><x:sheetData></x:sheetData><x:row/></x:sheetData></x:worksheet>", true),
+        ] {
+            let mut archive = zip::ZipWriter::new(io::Cursor::new(Vec::new()));
+            for (name, xml) in [("xl/workbook.xml", "<workbook/>"), ("one.xml", sheet)] {
+                archive.start_file(name, zip::write::SimpleFileOptions::default()).unwrap();
+                archive.write_all(xml.as_bytes()).unwrap();
             }
+            let facts = check_archive(archive.finish().unwrap(), 1_000).unwrap();
+            assert_eq!(facts.broken_sheet.as_deref(), is_broken.then_some("one.xml"), "{sheet}");
         }
     }
 }
