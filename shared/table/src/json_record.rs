@@ -75,13 +75,24 @@ pub(crate) trait KeySink<'a> {
 pub(crate) fn scan_object<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), InvalidObject> {
     scan_strictly(record, sink).or_else(|error| {
         let masked = MaskedJson::new(record).ok_or(error)?;
-        let mut visit = |key: &str, value: &str| {
-            if let Some(slot) = sink.key(key) {
-                sink.value(slot, masked.original(value));
-            }
-        };
-        scan_strictly(&masked.bytes, &mut Members { key: String::new(), visit: &mut visit })
+        scan_strictly(&masked.bytes, &mut Unmasking { masked: &masked, sink })
     })
+}
+
+/// Passes the members of a masked copy to `sink`, with their original values.
+struct Unmasking<'s, 'a, S> {
+    masked: &'s MaskedJson<'a>,
+    sink: &'s mut S,
+}
+
+impl<'a, S: KeySink<'a>> KeySink<'_> for Unmasking<'_, 'a, S> {
+    fn key(&mut self, key: &str) -> Option<usize> {
+        self.sink.key(key)
+    }
+
+    fn value(&mut self, slot: usize, json: &str) {
+        self.sink.value(slot, self.masked.original(json));
+    }
 }
 
 /// A copy of JSON in which each bare `NaN` and `Infinity` is replaced by a number of the same length.
