@@ -313,8 +313,14 @@ mod tests {
     #[test]
     fn no_shard_is_much_longer_than_the_first_rows() {
         let admission = Admission::new(&Default::default(), &Default::default(), SharedDirs::Any);
-        let spec = JobSpec { client_limit: Some(100_000), ..JobSpec::new(grouped(TableFormat::Csv, None, false).kind) };
-        assert_eq!(admission.plan_of(&spec).expect("a plan").shard_rows_max, COLUMNAR_ROWS);
+        let spec = JobSpec { select: vec!["x".into()], ..JobSpec::new(grouped(TableFormat::Csv, None, false).kind) };
+        let program = JobProgram::compile(&spec, &Default::default(), TierChoice::Auto).expect("a job");
+        let kind = grouped(TableFormat::Parquet, None, false).kind;
+        let rows_max = |client_limit| {
+            admission.plan(&program, &JobSpec { client_limit, kind: kind.clone(), ..spec.clone() }).shard_rows_max
+        };
+        assert!(rows_max(None) > 100_000);
+        assert_eq!(rows_max(Some(100_000)), COLUMNAR_ROWS);
     }
 
     #[test]
