@@ -18,6 +18,7 @@ mod review;
 mod run_files;
 pub mod split;
 mod split_text;
+mod text_file;
 mod text_types;
 
 pub use direct::{WorkerRun, copied_group_rows};

@@ -3,6 +3,7 @@
 //! A job's results are bit-identical wherever they are computed, so the files split from them are bit-identical too.
 
 use super::partitions::{PartitionRows, scatter};
+use super::text_file::TextFile;
 use arrow_schema::{DataType, FieldRef, SchemaRef};
 use bytes::{Buf, Bytes};
 use foldhash::fast::RandomState;
@@ -15,7 +16,7 @@ use quipu_rows::tasks::{OrderedTasks, map_in_order};
 use quipu_spec::dataset::NO_VALUE;
 use quipu_spec::job::{ColumnType, RowFormat};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, IoSlice, Read};
 
 /// Buffered rows are written to files once they reach this many bytes.
 const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -121,7 +122,7 @@ impl Splitter {
     }
 
     /// Like [`Self::split`], for results that are already in memory. Parquet row groups are sliced from the buffer
-    /// without copying. All work is done on the calling thread.
+    /// without copying, and text that makes one file is not parsed into fields. All work is done on the calling thread.
     pub fn split_buffer(&self, results: impl Buf, sink: FileSink<'_>) -> io::Result<()> {
         self.split_shared(results, &mut contiguous(sink))
     }
@@ -129,13 +130,33 @@ impl Splitter {
     /// Like [`Self::split_buffer`], but files of unpartitioned Parquet share the memory of `results`.
     pub fn split_shared(&self, mut results: impl Buf, sink: SegmentSink<'_>) -> io::Result<()> {
         if self.format != RowFormat::Parquet {
-            return self.split_stream(results.reader(), 1, sink);
+            return match self.as_one_file(&results) {
+                Some(file) => sink("", one_segment(file.bytes), file.rows),
+                None => self.split_stream(results.reader(), 1, sink),
+            };
         }
         let mut groups = || {
             let len = results.has_remaining().then(|| results.try_get_u64_le()).transpose()?;
             Ok(len.map(|len| results.copy_to_bytes(results.remaining().min(len as usize))))
         };
         self.split_parquet(&mut groups, 1, sink)
+    }
+
+    /// Returns the only file of text results, or `None` if they need [`Self::split`].
+    fn as_one_file(&self, results: &dyn Buf) -> Option<TextFile> {
+        // A shard's results are a header and its rows.
+        let mut chunks = [IoSlice::new(&[]); 2];
+        results.chunks_vectored(&mut chunks);
+        let bytes: usize = chunks.iter().map(|chunk| chunk.len()).sum();
+        if !self.partition_by.is_empty() || results.remaining() != bytes || bytes >= HELD_BYTES_MAX {
+            return None;
+        }
+        let chunks = [&*chunks[0], &*chunks[1]];
+        let file = match self.format {
+            RowFormat::Csv => TextFile::from_csv(&chunks, self.delimiter),
+            _ => TextFile::from_lines(&chunks),
+        };
+        file.filter(|file| (1..=self.file_rows).contains(&file.rows))
     }
 
     /// Calls `next` to buffer rows until it returns false, and passes each partition's buffered rows through `encode`
