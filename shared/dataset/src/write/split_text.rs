@@ -4,8 +4,8 @@
 use super::split::{HeldRows, SegmentSink, Splitter, one_segment};
 use csv_core::ReadRecordResult;
 use memchr::{memchr, memchr_iter, memchr3};
-use quipu_calc::render::end_csv_record;
 use quipu_calc::render::record::csv_line;
+use quipu_calc::render::{end_csv_record, text_of_json};
 use quipu_calc::table::json_syntax::plain_members;
 use quipu_calc::table::nested_value;
 use quipu_rows::encode::valid_json;
@@ -71,16 +71,6 @@ fn append_without<'f>(line: &[u8], omitted: impl Iterator<Item = &'f Range<usize
     match line.get(start..) {
         Some(rest) => out.extend_from_slice(rest),
         None => drop(out.pop()),
-    }
-}
-
-/// Converts a JSON value to partition text: a string loses its quotes, and null becomes the empty string.
-fn partition_text(json: &str) -> Cow<'_, str> {
-    match json.as_bytes() {
-        b"null" => "".into(),
-        [b'"', text @ .., b'"'] if !text.contains(&b'\\') => json[1..json.len() - 1].into(),
-        [b'"', ..] => serde_json::from_str(json).map_or(json.into(), Cow::Owned),
-        _ => json.into(),
     }
 }
 
@@ -176,7 +166,7 @@ impl Splitter {
         }
     }
 
-    /// Returns the text of each partition column that a JSON object has. For the first row, also checks its keys.
+    /// Returns the text of each partition column that a JSON object has; null is empty. For the first row, also checks its keys.
     fn partition_values<'j>(&self, json: &'j [u8], is_first: bool) -> io::Result<Vec<Option<Cow<'j, str>>>> {
         let parsed: BTreeMap<String, &RawValue>;
         let members = if let Some(members) = str::from_utf8(json).ok().and_then(plain_members) {
@@ -192,7 +182,7 @@ impl Splitter {
         }
         let value = |name: &String| {
             let own = members.iter().rfind(|(key, _)| key == name).map(|(_, value)| *value);
-            own.or_else(|| nested_value(json, name)).map(partition_text)
+            own.or_else(|| nested_value(json, name)).map(|value| text_of_json(value).unwrap_or_default())
         };
         Ok(self.partition_by.iter().map(value).collect())
     }
