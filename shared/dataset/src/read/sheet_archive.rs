@@ -23,7 +23,8 @@ pub(super) struct ArchiveFacts {
     pub(super) wants_recalculation: bool,
     /// Whether some entry has the name of the xlsx element for merged cells.
     pub(super) may_have_merged_cells: bool,
-    /// The first entry with an xlsx sheet that has no end, or whose cells end twice. `calamine` reads such a sheet in part.
+    /// The first entry with an xlsx sheet that is cut off after its cells, or whose cells end twice. `calamine`
+    /// reads such a sheet in part, and refuses one that is cut off earlier.
     pub(super) broken_sheet: Option<String>,
 }
 
@@ -107,7 +108,7 @@ pub(super) fn check_archive(file: impl Read + Seek, bytes_max: u64) -> io::Resul
         let contains = |text: &str| String::from_utf8_lossy(&start).contains(text);
         let Some(root) = root else { continue };
         match root.name().0.rsplit(':').next() {
-            Some("worksheet") if cell_ends > 1 || sheet_ends == 0 => {
+            Some("worksheet") if cell_ends > sheet_ends => {
                 facts
                     .broken_sheet
                     .get_or_insert_with(|| String::from_utf8_lossy(entry.get_ref().name_raw()).into_owned());
@@ -236,6 +237,7 @@ mod tests {
         for (sheet, is_broken) in [
             ("<worksheet><sheetData/></worksheet>\n", false),
             ("<x:worksheet><x:sheetData></x:sheetData></x:worksheet>", false),
+            ("<worksheet/>", false),
             ("<worksheet><sheetData></sheetData>", true),
             ("<x:worksheet><x:sheetData></x:sheetData><x:row/></x:sheetData></x:worksheet>", true),
         ] {
