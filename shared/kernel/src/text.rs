@@ -5,17 +5,20 @@ use quipu_spec::block::Texts;
 
 /// Returns the first eight bytes of a string as a big-endian number, padded with zeros. Strings whose heads differ
 /// compare as their heads do.
-pub fn head(text: &str) -> u64 {
-    word_of(text.bytes())
+#[inline]
+pub fn head(text: &[u8]) -> u64 {
+    match (text.first_chunk(), text.first_chunk().zip(text.last_chunk())) {
+        (Some(head), _) => u64::from_be_bytes(*head),
+        (None, Some((head, tail))) => {
+            u64::from(u32::from_be_bytes(*head)) << 32 | u64::from(u32::from_be_bytes(*tail)) << (64 - 8 * text.len())
+        }
+        _ => text.iter().rev().fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
+    }
 }
 
 /// Like [`head`], for the reversed bytes.
-pub fn tail(text: &str) -> u64 {
-    word_of(text.bytes().rev())
-}
-
-fn word_of(bytes: impl Iterator<Item = u8>) -> u64 {
-    bytes.zip((0..8).rev()).fold(0, |word, (byte, position)| word | u64::from(byte) << (8 * position))
+pub fn tail(text: &[u8]) -> u64 {
+    text[text.len().saturating_sub(8)..].iter().fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56)
 }
 
 /// Returns the bits of a [`head`] or a [`tail`] that a string of this length fills.
@@ -36,10 +39,10 @@ pub fn tails(texts: &Texts) -> Vec<u64> {
 
 /// `load` reads the eight bytes at a span of the buffer. `exact` is for the few strings at the buffer's end.
 #[inline(always)]
-fn words(texts: &Texts, exact: fn(&str) -> u64, load: impl Fn(&[u8], (usize, usize)) -> Option<u64>) -> Vec<u64> {
+fn words(texts: &Texts, exact: fn(&[u8]) -> u64, load: impl Fn(&[u8], (usize, usize)) -> Option<u64>) -> Vec<u64> {
     let word = |buffer: &str, (start, end): (usize, usize)| match load(buffer.as_bytes(), (start, end)) {
         Some(word) => word & word_mask(end.wrapping_sub(start)),
-        None => exact(&buffer[start..end]),
+        None => exact(&buffer.as_bytes()[start..end]),
     };
     match texts {
         Texts::Plain(list) => {
@@ -243,8 +246,8 @@ mod tests {
         #[test]
         fn words_of_a_column_equal_those_of_its_strings(strings in proptest::collection::vec("[\0aé]{0,10}", 0..6)) {
             let texts = Texts::from_iter(&strings);
-            assert_eq!(heads(&texts), Vec::from_iter(texts.iter().map(head)));
-            assert_eq!(tails(&texts), Vec::from_iter(texts.iter().map(tail)));
+            assert_eq!(heads(&texts), Vec::from_iter(texts.iter().map(str::as_bytes).map(head)));
+            assert_eq!(tails(&texts), Vec::from_iter(texts.iter().map(str::as_bytes).map(tail)));
         }
 
         #[test]

@@ -51,14 +51,7 @@ fn sign(descending: bool) -> f64 {
 
 /// Returns the first 53 bits of a string, which a float holds exactly.
 fn leading_bits(text: &[u8]) -> i64 {
-    let word = match (text.first_chunk(), text.first_chunk().zip(text.last_chunk())) {
-        (Some(head), _) => u64::from_be_bytes(*head),
-        (None, Some((head, tail))) => {
-            u64::from(u32::from_be_bytes(*head)) << 32 | u64::from(u32::from_be_bytes(*tail)) << (64 - 8 * text.len())
-        }
-        _ => text.iter().rev().fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
-    };
-    (word >> (64 - f64::MANTISSA_DIGITS)).cast_signed()
+    (quipu_kernel::text::head(text) >> (64 - f64::MANTISSA_DIGITS)).cast_signed()
 }
 
 /// Returns the ranks of numbers, times or booleans. Those of nulls are arbitrary.

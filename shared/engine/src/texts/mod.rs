@@ -366,13 +366,14 @@ pub(super) fn answer(test: &TextTest, texts: &Texts, len: usize, answers: &mut V
         }
         TextTest::Compare(comparison, other) => {
             let [before, after] = [Ordering::Less, Ordering::Greater].map(|order| comparison.holds(Some(order)));
-            let (heads, other) = (heads(texts), head(other));
+            let (heads, other) = (heads(texts), head(other.as_bytes()));
             answers.extend(heads[..len].iter().map(|head| u64::from(if *head < other { before } else { after })));
             decide_rows(test, texts, answers, |row| heads[row] == other);
         }
         TextTest::StartsWith(part) | TextTest::EndsWith(part) => {
             let is_prefix = matches!(test, TextTest::StartsWith(_));
-            let (words, wanted) = if is_prefix { (heads(texts), head(part)) } else { (tails(texts), tail(part)) };
+            let (words, wanted) =
+                if is_prefix { (heads(texts), head(part.as_bytes())) } else { (tails(texts), tail(part.as_bytes())) };
             let mask = word_mask(part.len());
             answers.extend(words[..len].iter().map(|word| u64::from(word & mask == wanted)));
             if part.len() > size_of::<u64>() || part.contains('\0') {

@@ -348,7 +348,7 @@ impl Aggregator for RankedAggregator {
         if let Some(RankedRow { value: InputCell::String(worst), row: known, .. }) = state.rows.get(self.rows_max() - 1)
         {
             let flip = if self.highest { u64::MAX } else { 0 };
-            let (heads, bound) = (text::heads(texts), text::head(worst) ^ flip);
+            let (heads, bound) = (text::heads(texts), text::head(worst.as_bytes()) ^ flip);
             best.retain(|row| heads[*row] ^ flip <= bound);
             best.retain(|row| by_rank(&texts[*row], worst).then_with(|| rows.number(*row).cmp(known)).is_le());
         }
