@@ -21,6 +21,8 @@ pub(crate) struct WrittenTypes {
     by_run: BTreeMap<String, (DatasetRun, Option<u8>)>,
     /// The recorded spellings of each dataset, by trimmed lowercase name.
     spellings: Vec<BTreeMap<String, Spelling>>,
+    /// The size of each text file, by its absolute path. Unlike Parquet, text does not show that it was cut off.
+    text_bytes: HashMap<String, u64>,
     /// The partition columns of all datasets.
     pub(crate) partition_by: Vec<String>,
 }
@@ -77,6 +79,15 @@ impl WrittenTypes {
     pub(crate) fn delimiter(&self, path: &str, head: &[u8], is_whole: bool) -> Option<u8> {
         let (run, recorded) = self.by_run.get(run_of(path.strip_suffix(".csv")?)?)?;
         Some(recorded.unwrap_or_else(|| written_delimiter(head, is_whole, &run.columns, None)))
+    }
+
+    /// Returns a warning if the file at `path` is a text file that was committed with another size than `bytes`.
+    pub(crate) fn size_warning(&self, path: &str, bytes: u64) -> Option<String> {
+        if self.text_bytes.is_empty() {
+            return None;
+        }
+        let committed = self.text_bytes.get(&absolute(path)).filter(|committed| **committed != bytes)?;
+        Some(format!("{path} has {bytes} bytes, but was committed with {committed}, so it is cut off or was edited"))
     }
 
     /// Returns whether the run of the file at `path` recorded a spelling for `column`.
@@ -219,6 +230,12 @@ impl CommittedFiles {
         }
         let spellings = self.used().map(|known| known.manifest.spellings()).collect();
         let partition_by = self.used().flat_map(|known| known.manifest.partition_by.clone()).collect();
-        WrittenTypes { by_run, spellings, partition_by }
+        let mut text_bytes = HashMap::new();
+        for root in &self.used {
+            let manifests = self.by_dir.get(root).into_iter().flatten().map(|known| &known.manifest);
+            let files = manifests.filter(|manifest| !manifest.format.is_columnar()).flat_map(Manifest::files);
+            text_bytes.extend(files.map(|file| (format!("{root}{}", file.path), file.bytes)));
+        }
+        WrittenTypes { by_run, spellings, text_bytes, partition_by }
     }
 }

@@ -101,7 +101,7 @@ impl PartReader<'_> {
         let sheets: Vec<_> =
             parts.iter().filter_map(|ready| Some((ready.part.name.as_str(), ready.sheet.as_ref()?))).collect();
         let guessed = [title_warning(&guesses), shared_key, differing_sheets_warning(&sheets)];
-        let warnings = warnings.into_iter().chain(guessed.into_iter().flatten());
+        let warnings = warnings.into_iter().chain(self.size_warning()).chain(guessed.into_iter().flatten());
         inferred.warnings.splice(..0, warnings.map(|text| TableWarning { column: None, text }));
         self.remark_on_times(&parts, &mut inferred)?;
         self.warn_of_merged_keys(&parts, &mut inferred)?;
@@ -144,7 +144,8 @@ impl PartReader<'_> {
             parts = open_beside_excluded(files, &kept, open).unwrap_or(parts);
         }
         if parts.is_empty() {
-            return Err(DatasetError::data("all files of the table are empty"));
+            let message = self.size_warning().unwrap_or_else(|| "all files of the table are empty".into());
+            return Err(DatasetError::data(message));
         }
         self.fill_empty_columns(&mut parts, written)?;
         restore_types(&mut parts, written, &self.options.types_text());

@@ -25,7 +25,7 @@ use quipu_calc::table::{
 use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::{CountedRows, PartLocation, TablePart};
 use quipu_spec::job::{Spelling, TableColumn, TableFormat};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek};
@@ -85,6 +85,8 @@ pub(super) struct PartReader<'a> {
     pub(super) copied: Arc<AtomicU64>,
     /// What the manifests record about the table's files.
     pub(super) written: WrittenTypes,
+    /// The warnings about files that do not have the size in their manifest. Empty files yield no part that could hold them.
+    resized: Mutex<BTreeSet<String>>,
     /// The type inference rules: index 0 for text files, 1 for spreadsheets, and 2 for CSV files that a manifest lists.
     rules: [Arc<InferRules>; 3],
     /// The canonical paths of the directories of the files so far.
@@ -139,6 +141,7 @@ impl<'a> PartReader<'a> {
             cancel,
             copied: Arc::default(),
             written: WrittenTypes::default(),
+            resized: Mutex::default(),
             rules,
             dirs: Mutex::default(),
             latest: Mutex::default(),
@@ -151,6 +154,13 @@ impl<'a> PartReader<'a> {
         for rules in self.rules.iter_mut().filter(|rules| !rules.is_sheet) {
             Arc::make_mut(rules).recorded.clone_from(spellings);
         }
+    }
+
+    /// Returns a warning if a file that was prepared does not have the size in its manifest.
+    pub(super) fn size_warning(&self) -> Option<String> {
+        let resized = self.resized.lock();
+        let more = if resized.len() > 1 { format!(", as are {} more", resized.len() - 1) } else { String::new() };
+        Some(format!("{}{more}; restore it, or rewrite the dataset to accept its rows", resized.first()?))
     }
 
     /// Like [`fs::canonicalize`], but resolves each directory once, because that takes a system call for each level.
@@ -240,6 +250,9 @@ impl<'a> PartReader<'a> {
         let name = file.name.clone();
         let read = |error| DatasetError::read(&file.name, error);
         let Begun { head, rest, location, local } = self.begin(&file.origin).map_err(read)?;
+        if let Some(warning) = location.as_ref().and_then(|(_, bytes)| self.written.size_warning(&name, *bytes)) {
+            self.resized.lock().insert(warning);
+        }
         let written_delimiter = self.written.delimiter(&name, &head, head.len() < HEAD_BYTES);
         // A decimal separator that the user gives also decides between delimiters, as it does for the table's other files.
         let decimal = dialect.numbers().map(|format| format.decimal);
