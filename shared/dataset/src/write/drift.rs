@@ -222,13 +222,40 @@ impl PlannedRun {
     }
 }
 
-/// Describes how the committed `run` differs from the other rows in `manifest`, if it has written any. This function
-/// blocks.
-pub(super) fn committed_drift(run: &str, mut manifest: Manifest, dir: &DatasetDir) -> Option<String> {
+/// Describes how the committed `run` differs from the other rows in `manifest`, if it has written any. `untyped` names
+/// its columns without values. This function blocks.
+pub(super) fn committed_drift(
+    run: &str,
+    untyped: &[String],
+    mut manifest: Manifest,
+    dir: &DatasetDir,
+) -> Option<String> {
     let own = manifest.run_like(run).filter(|run| run.has_rows())?.clone();
     manifest.runs.retain(|run| run.id != own.id);
-    mixed_partition_notation(&own, &manifest, &dir.root)
+    strings_after_dates(&own.columns, untyped, &manifest, &dir.root)
+        .or_else(|| mixed_partition_notation(&own, &manifest, &dir.root))
         .or_else(|| FileSchema::committed(&own, &manifest, dir).drift(&manifest, dir))
+}
+
+/// Warns if new `columns` have strings where the text files of `manifest` have dates. A commit accepts dates whose
+/// order of day and month is unknown.
+fn strings_after_dates(
+    columns: &BTreeMap<String, String>,
+    untyped: &[String],
+    manifest: &Manifest,
+    root: &str,
+) -> Option<String> {
+    let is_string = |name: &&String| columns[*name] == ColumnType::String.name() && !untyped.contains(name);
+    let has_dates = |name: &&String| {
+        let mut stored = manifest.runs.iter().filter(|run| run.has_rows()).filter_map(|run| run.column(name));
+        stored.any(|column| matches!(column.ty, ColumnType::Date | ColumnType::Timestamp))
+    };
+    let is_in_text = |name: &&String| !manifest.format.is_columnar() && !manifest.partition_by.contains(name);
+    let name = columns.keys().filter(is_in_text).filter(is_string).find(has_dates)?;
+    Some(format!(
+        "the column {name:?} has dates in {root}, and strings in the new rows, so it may be read as strings; for dates \
+         such as 01/02/2025, give --date-order"
+    ))
 }
 
 /// Warns if `own` and a run of `manifest` name their directories in different notations. Only the manifest tells which
@@ -280,8 +307,11 @@ impl DatasetWriter {
         }
         // A run that is known to match need not read the manifest again.
         let may_mix_notations = self.splitter.format != RowFormat::Parquet && !keys.is_empty();
-        let may_differ =
-            may_mix_notations || planned.is_none_or(|planned| planned.drift(manifest, &self.dir).is_some());
+        let differs = |planned: PlannedRun| {
+            strings_after_dates(&planned.columns, &self.empty_columns, manifest, root).is_some()
+                || planned.drift(manifest, &self.dir).is_some()
+        };
+        let may_differ = may_mix_notations || planned.is_none_or(differs);
         (advisories, extends && may_differ)
     }
 }

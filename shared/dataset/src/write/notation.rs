@@ -85,7 +85,35 @@ impl DatasetWriter {
         };
         manifest.delimiter = (options.delimiter != b',').then_some(options.delimiter);
         self.check_text_types(manifest, options)?;
-        self.unite_spellings(manifest, options)
+        self.unite_spellings(manifest, options)?;
+        self.adopt_date_orders(manifest, options);
+        Ok(())
+    }
+
+    /// Records the order that this run's ambiguous dates take from the other runs, so that they keep it without them.
+    fn adopt_date_orders(&self, manifest: &mut Manifest, options: InferOptions) {
+        let known = manifest.spellings();
+        let Some(own) = manifest.runs.last_mut().filter(|run| run.id == self.run.id) else { return };
+        let as_dates = |name: &String| {
+            let spelling = known.get(&name.trim().to_lowercase()).filter(|spelling| spelling.dates.is_some())?;
+            if own.column(name)?.ty != ColumnType::String || !self.lacks_date_order(own, name, options) {
+                return None;
+            }
+            let mut columns =
+                [ColumnType::Date, ColumnType::Timestamp].into_iter().map(|ty| WrittenColumn::new(ty, *spelling));
+            let column =
+                columns.find(|column| self.find_value(own, name, options, &|cell, _| !column.holds(cell)).is_none())?;
+            Some((name.clone(), column))
+        };
+        for (name, column) in Vec::from_iter(own.columns.keys().filter_map(as_dates)) {
+            // A run that records any spelling must record those of all its fractions.
+            let has_fractions = |name: &&String| own.column(name).is_some_and(WrittenColumn::has_fractions);
+            for name in Vec::from_iter(own.columns.keys().filter(has_fractions).cloned()) {
+                own.spellings.entry(name).or_default();
+            }
+            own.columns.insert(name.clone(), column.ty.name().into());
+            own.spellings.insert(name, column.spelling);
+        }
     }
 
     fn unite_delimiters(&self, manifest: &mut Manifest, recorded: Option<u8>) -> Result<u8, DatasetError> {
@@ -378,6 +406,20 @@ mod tests {
                 assert_eq!(scene.write(new).is_ok(), fits, "{old} and {new}");
                 assert_eq!(scene.rows(), 1 + u64::from(fits));
             }
+        }
+    }
+
+    #[test]
+    fn ambiguous_dates_keep_the_order_that_they_took_from_a_replaced_run() {
+        for (time, ty) in [("", ColumnType::Date), (" 10:00", ColumnType::Timestamp)] {
+            let scene = Scene { replaces: true, ..Scene::new() };
+            scene.write("k,d,v\na,31/01/2025,1.5\n").unwrap();
+            scene.write(&format!("k,d,v\nb,01/02/2025{time},1.125\n")).unwrap();
+            assert!(scene.write("k,d,v\na,01/31/2025,1.5\n").is_err());
+            scene.write("k,d,v\na,05/01/2025,1.5\n").unwrap();
+            let table = scene.read();
+            assert_eq!(table.schema.columns[0].ty, ty);
+            assert_eq!(table.schema.columns[0].spelling.dates, Some(DateOrder::Dmy));
         }
     }
 

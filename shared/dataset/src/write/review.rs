@@ -13,6 +13,8 @@ pub struct CommitReview {
     run: String,
     /// Whether the run may have another schema than the rows that its commit keeps.
     may_drift: bool,
+    /// The names of the input columns without a value in the sampled rows.
+    untyped: Vec<String>,
     /// The names of the files that the job has read, if it replaces some partitions of its own input.
     rewritten: HashSet<String>,
 }
@@ -23,7 +25,7 @@ impl CommitReview {
         let Ok(manifest) = self.dir.manifest().map(|seen| seen.manifest) else { return Vec::new() };
         let mut warnings = Vec::from_iter(self.kept_input(&manifest));
         if self.may_drift {
-            warnings.extend(committed_drift(&self.run, manifest, &self.dir));
+            warnings.extend(committed_drift(&self.run, &self.untyped, manifest, &self.dir));
         }
         warnings
     }
@@ -51,6 +53,7 @@ impl DatasetWriter {
             dir: self.dir.clone(),
             run: self.run.id.clone(),
             may_drift,
+            untyped: self.empty_columns.clone(),
             rewritten,
         })
     }

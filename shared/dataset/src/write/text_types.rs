@@ -77,7 +77,7 @@ impl DatasetWriter {
             let new = as_read(new);
             let (mut fitting, mut conflicting) = (Vec::new(), Vec::new());
             let sampled = |run| self.sampled(run, name, options);
-            let lacks_order = LazyCell::new(|| sampled(own).is_some_and(|(head, index)| head.needs_date_order(index)));
+            let lacks_order = LazyCell::new(|| self.lacks_date_order(own, name, options));
             for (run, old) in earlier.iter().rev().filter_map(|run| Some((run, type_in(run, name)?))) {
                 let fits = match (old, new) {
                     // The type of a key may depend on rows that are not in the result, so groups are read as strings then.
@@ -126,6 +126,11 @@ impl DatasetWriter {
         Ok(())
     }
 
+    /// Returns whether the column `name` of `run` begins with dates that do not show the order of day and month.
+    pub(super) fn lacks_date_order(&self, run: &DatasetRun, name: &str, options: InferOptions) -> bool {
+        self.sampled(run, name, options).is_some_and(|(head, index)| head.needs_date_order(index))
+    }
+
     /// Returns a cell of the column `name` in `run` that is invalid in `old`, or has another value there than in the
     /// standard notation.
     fn late_misfit(&self, run: &DatasetRun, name: &str, old: WrittenColumn, options: InferOptions) -> Option<String> {
@@ -144,7 +149,7 @@ impl DatasetWriter {
     }
 
     /// Returns the first value of the column `name` in `run` that `is_wanted`.
-    fn find_value(
+    pub(super) fn find_value(
         &self,
         run: &DatasetRun,
         name: &str,
