@@ -131,7 +131,7 @@ async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Fail
 }
 
 fn report_repeat(session: &Session, key: &str) {
-    session.ui.alert(&format!("the dataset already has the rows of the key {key}, so nothing is added"));
+    session.ui.alert(&format!("a run with the key {key} was committed to the dataset before, so nothing is written"));
 }
 
 impl StagedOutput {
