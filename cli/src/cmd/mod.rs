@@ -317,6 +317,7 @@ pub(crate) fn main(version: &'static str) -> ExitCode {
             if error.use_stderr() && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
                 refusal::log(&arguments, &error);
             }
+            let exit_code = u8::try_from(error.exit_code()).unwrap_or(Exit::Usage as u8);
             // clap also reports help and version as errors. A write error, such as a closed pipe, is ignored.
             let _ = match error.kind() {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help::print(arguments),
@@ -329,9 +330,9 @@ pub(crate) fn main(version: &'static str) -> ExitCode {
                     );
                     Ok(())
                 }
-                _ => error.print(),
+                _ => refusal::with_tip(error).print(),
             };
-            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Usage as u8));
+            return ExitCode::from(exit_code);
         }
     };
     start(cli)

@@ -1,4 +1,4 @@
-//! Assigns an error code to a command line that clap rejects. A mistake gets the same error code on the command line as
+//! Adds an error code and a remedy to clap's errors. A mistake gets the same error code on the command line as
 //! in a query from another front end.
 
 use super::{log_failure, parse, start_log};
@@ -40,19 +40,42 @@ fn value_of<'a>(arguments: &'a [OsString], option: &str) -> Option<&'a str> {
     found.split_once('=').map(|(_, value)| value).or_else(|| words.next())
 }
 
-fn code_of(error: &clap::Error) -> Code {
-    let texts = |kind| match error.get(kind) {
-        Some(ContextValue::String(text)) => std::slice::from_ref(text),
-        Some(ContextValue::Strings(texts)) => texts.as_slice(),
-        _ => &[],
+/// Adds a remedy to the errors for which clap's message has none.
+pub(super) fn with_tip(mut error: clap::Error) -> clap::Error {
+    let tip = match (error.kind(), named_options(&error).first().map_or("", String::as_str)) {
+        (ErrorKind::ArgumentConflict, "where" | "having")
+            if texts_of(&error, ContextKind::PriorArg) == texts_of(&error, ContextKind::InvalidArg) =>
+        {
+            "join the conditions with &&"
+        }
+        (ErrorKind::MissingRequiredArgument, "reduce") => "--reduce count gives the number of rows",
+        _ => return error,
     };
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    error
+}
+
+fn texts_of(error: &clap::Error, kind: ContextKind) -> &[String] {
+    match error.get(kind) {
+        Some(ContextValue::String(text)) => std::slice::from_ref(text),
+        Some(ContextValue::Strings(texts)) => texts,
+        _ => &[],
+    }
+}
+
+/// Returns the names of the options that an error is about.
+fn named_options(error: &clap::Error) -> Vec<String> {
     // clap spells an option as `--over <AXIS>`.
     let name = |usage: &String| usage.split(' ').next().unwrap_or_default().trim_start_matches('-').replace('-', "_");
-    let options: Vec<String> = texts(ContextKind::InvalidArg).iter().map(name).collect();
+    texts_of(error, ContextKind::InvalidArg).iter().map(name).collect()
+}
+
+fn code_of(error: &clap::Error) -> Code {
+    let options = named_options(error);
     let first = options.first().map_or("", String::as_str);
     match error.kind() {
         ErrorKind::ValueValidation if first == "reduce" => {
-            let cause = texts(ContextKind::InvalidValue).first().and_then(|list| parse_results(list).err());
+            let cause = texts_of(error, ContextKind::InvalidValue).first().and_then(|list| parse_results(list).err());
             cause.map_or(Code::BadReduction, |cause| cause.code())
         }
         ErrorKind::ValueValidation | ErrorKind::InvalidValue => parse::option_code(first),

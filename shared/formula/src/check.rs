@@ -314,6 +314,7 @@ impl Formula {
         let known: Vec<&str> = known.collect();
         let constants = || functions::CONSTANTS.iter().map(|(name, _)| *name);
         let factor = name.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
+        let is_qualified = |own: &&str| own.rsplit_once('.').is_some_and(|(_, member)| member == name);
         let is_typo = || functions::find(name).is_some() || nearest(name, known.iter().copied()).is_some();
         let hint = if let Some(remedy) = remedies::for_name(name)
             && (!name.contains(':') || !is_typo())
@@ -327,7 +328,9 @@ impl Formula {
             "assign it before the loop or branch".into()
         } else if let Some(column) = self.definitions().name_table().starting_with(name) {
             format!("did you mean {}?", echo(&quoted(&column.header)))
-        } else if let Some(near) = nearest(name, known.iter().copied()) {
+        } else if let Some(near) =
+            known.iter().copied().find(is_qualified).or_else(|| nearest(name, known.iter().copied()))
+        {
             format!("did you mean {}?", echo(near))
         } else if let Some(constant) = constants().find(|own| own.len() > 1 && own.eq_ignore_ascii_case(name)) {
             format!("did you mean {constant}?")

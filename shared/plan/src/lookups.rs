@@ -10,7 +10,7 @@ use quipu_dataset::{TableUse, format_of_extension, words_of};
 use quipu_node::config::Config;
 use quipu_spec::dataset::PartLocation;
 use quipu_spec::error::Code;
-use quipu_spec::job::{ColumnType, JobSpec, TableFormat};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableFormat};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable, OnMissing};
 use quipu_spec::query::TableSource;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,11 +39,18 @@ impl TableOpener {
     ) -> Result<OpenLookups, PlanError> {
         let mut opened = OpenLookups::new();
         let words = if sources.is_empty() { BTreeSet::new() } else { words_with_sort_keys(spec) };
+        let has_draws = spec.draws.is_some() || matches!(spec.kind, JobKind::Sample { .. });
         for (name, source) in sources {
             let unknown = || PlanError::new(Code::BadLookup, format!("the source {name} belongs to no lookup"));
             let lookup = spec.lookups.get_mut(name).ok_or_else(unknown)?;
-            if lookup.join.missing == OnMissing::Error && read_columns(&words, name).next().is_none() {
-                self.observer.advise(&format!("no formula reads the lookup {name}, so no row is checked for a match"));
+            // A draw may read a lookup too.
+            let is_reported = lookup.join.missing == OnMissing::Error || !has_draws;
+            if is_reported && read_columns(&words, name).next().is_none() {
+                let effect = match lookup.join.missing {
+                    OnMissing::Error => "no row is checked for a match".to_owned(),
+                    OnMissing::Null => format!("it adds no column; --select and --set take {name}.COLUMN"),
+                };
+                self.observer.advise(&format!("no formula reads the lookup {name}, so {effect}"));
             }
             let mut table = self.open_lookup(source, input, lookup_use(name, &lookup.join, &words))?;
             if input.is_none() {

@@ -157,6 +157,11 @@ fn check_formulas(reduction: &Reduction, count: usize) -> Result<(), ReduceError
         if count != 2 {
             return Err(argument(name, format!("it takes two formulas, as in {name}(price, qty)")));
         }
+    } else if count > 1 && matches!(reduction, Reduction::Argmin | Reduction::Argmax) {
+        return Err(argument(
+            name,
+            format!("it takes one formula, as in {name}(price), and --select names the columns of its row"),
+        ));
     } else if count > 1 {
         return Err(argument(name, "it takes one formula, as in sum(price * qty)"));
     }

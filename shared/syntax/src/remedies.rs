@@ -95,6 +95,7 @@ pub const FUNCTIONS: Remedies = &[
 /// The remedies for an unknown name, keyed by a substring of that name.
 pub const NAMES: Remedies = &[
     (&["::"], "to convert, write {int(a)}, {float(a)}, or {str(a)}"),
+    (&[":asc", ":desc"], "only --sort, --order-by and the first argument of a rank take a direction"),
     (&[".."], "for a range, write {a between 1 and 9}"),
     (
         &[":"],

@@ -175,9 +175,12 @@ impl WindowCall {
     /// default value.
     pub(super) fn without_constant_keys(self, is_constant: &dyn Fn(&str) -> bool) -> Result<Self, CompileError> {
         if let Some(key) = self.keys.iter().find(|key| is_constant(key)) {
-            let problem = format!(
-                "the group key {key:.20} is a constant; name a column without quotes, or use coalesce(..) for a default"
-            );
+            let remedy = if self.function.is_rank() {
+                "write a direction as in rank(X:desc)"
+            } else {
+                "use coalesce(..) for a default"
+            };
+            let problem = format!("the group key {key:.20} is a constant; name a column without quotes, or {remedy}");
             return Err(invalid(&self.text, &problem));
         }
         Ok(self)

@@ -181,6 +181,9 @@ impl<'a> Rewriter<'a> {
         let is_factor = |at: usize| self.kind(at) != Some(Kind::Text);
         let hint = match remedies::for_name(word) {
             Some(remedy) => format!(": {remedy}"),
+            None if ["asc", "desc"].iter().any(|own| word.eq_ignore_ascii_case(own)) => {
+                format!(": the direction of a sort key follows a colon, as in x:{}", word.to_ascii_lowercase())
+            }
             None if self.kind(at) == Some(Kind::Name) && self.begins_value(at + 1) => {
                 return self.error(at, ErrorCode::MissingOperator, format!("{} is not an operator", echo(word)));
             }
