@@ -1,6 +1,6 @@
 //! Presents the columns of a block as the inputs of a formula.
 
-use super::texts::{TextLanes, answer};
+use super::texts::{EntryAnswers, TextLanes};
 use super::wide::BlockInputs;
 use super::{Plan, lanes};
 use quipu_ir::{Input, ReadColumn, RegisterType, TypedFormula};
@@ -14,6 +14,7 @@ pub(super) struct Widened {
     /// Booleans, null flags and the results of text predicates, as 64 bits for each row.
     bits: Vec<Vec<u64>>,
     decimals: Vec<Vec<Decimal>>,
+    answers: EntryAnswers,
 }
 
 impl Widened {
@@ -33,7 +34,9 @@ impl Widened {
                     bits.resize(block.len, 0);
                 }
                 (Some(Column::Boolean(booleans)), ..) => widen(booleans),
-                (Some(Column::String(texts)), _, Some(test)) => answer(&typed.tests()[test], texts, block.len, bits),
+                (Some(Column::String(texts)), _, Some(test)) => {
+                    self.answers.answer(&typed.tests()[test], (input.column, texts), block.len, bits);
+                }
                 (Some(Column::Decimal(scaled @ Decimals::Scaled { .. })), ..) if input.ty == RegisterType::Decimal => {
                     decimals.clear();
                     decimals.extend(scaled.iter());

@@ -48,6 +48,11 @@ impl BodyCall {
         };
     }
 
+    /// Returns the implementation if it maps a float to a float, and so cannot fail.
+    pub fn float_body(&self) -> Option<fn(f64) -> f64> {
+        self.function.float_body()
+    }
+
     /// Returns the function's value, or `None` if it fails or exceeds a limit.
     pub fn call(&self) -> Option<Scalar> {
         self.meter.refill();

@@ -311,6 +311,10 @@ impl FunctionInfo {
         }
     }
 
+    pub(super) fn float_body(&self) -> Option<fn(f64) -> f64> {
+        if let FunctionBody::Float(body) = self.body { Some(body) } else { None }
+    }
+
     /// Returns the parameters and the result type of the signature.
     pub(super) fn signature_parts(&self) -> (&'static str, &'static str) {
         self.signature.split_once(" -> ").unwrap_or((self.signature, "any"))

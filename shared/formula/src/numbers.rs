@@ -195,7 +195,48 @@ pub(super) fn call_distribution(
     Ok(if function.gives_counts() { Value::Int(value as i64) } else { Value::Float(value) })
 }
 
-/// Rounds `x` to an `f32`, prints that, and parses the printed digits as an `f64`.
+/// Rounds `x` to an `f32`, and returns the `f64` that its printed digits parse to.
 pub(super) fn as_float32(x: f64) -> f64 {
-    (x as f32).to_string().parse().unwrap_or(x)
+    let single = x as f32;
+    match shortest_decimal(single.abs()) {
+        Some(size) => size.copysign(x),
+        None => single.to_string().parse().unwrap_or(x),
+    }
+}
+
+/// Returns the decimal with the fewest digits that rounds to `size`, if `size` is zero or between 2^-40 and 2^24. There
+/// the digits and their power of ten are exact, so their quotient is correctly rounded.
+fn shortest_decimal(size: f32) -> Option<f64> {
+    const POWERS: [f64; 23] = {
+        let (mut powers, mut places) = ([1.0; 23], 1);
+        while places < powers.len() {
+            powers[places] = 10.0 * powers[places - 1];
+            places += 1;
+        }
+        powers
+    };
+    let exponent = (size.to_bits() >> 23).cast_signed() - 127;
+    if !(-40..24).contains(&exponent) {
+        return (size == 0.0).then_some(0.0);
+    }
+    // Begin with five or six digits. No two such decimals round to the same `f32`, so none with fewer is missed.
+    let places = (4 - ((exponent * 1233) >> 12)).max(0) as usize;
+    let nearest = |power: &f64| (f64::from(size) * power + 0.5) as i64 as f64 / power;
+    POWERS[places..].iter().map(nearest).find(|decimal| *decimal as f32 == size)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::as_float32;
+
+    #[test]
+    fn float32_gives_the_printed_digits() {
+        let round =
+            (-45..39).flat_map(|exponent| [1.0, 2.5, 9.999_999].map(|digits: f32| digits * 10_f32.powi(exponent)));
+        let powers_of_two = (0..512).flat_map(|high: u32| [high << 23, (high << 23).wrapping_sub(1)]);
+        for single in (0..=u32::MAX).step_by(20_011).chain(powers_of_two).map(f32::from_bits).chain(round) {
+            let printed: f64 = single.to_string().parse().unwrap();
+            assert_eq!(as_float32(single.into()).to_bits(), printed.to_bits(), "{single}");
+        }
+    }
 }

@@ -3,11 +3,13 @@
 //! If an operation fails or builds a long string, its row is marked as failed, and the tree-walking evaluator computes
 //! that row again. So this module neither reports errors nor counts fuel exactly.
 
+mod answers;
 mod conversions;
 mod entries;
 mod kernels;
 mod memo;
 
+pub(super) use answers::EntryAnswers;
 pub(super) use entries::EntryResults;
 pub(super) use memo::Memo;
 
@@ -266,7 +268,7 @@ fn call_rows(
 
 fn call_body(function: u16, arguments: &[CallArgument<'_>], rows: &mut CallRows<'_>, target: Target<'_>) {
     let mut body = BodyCall::new(function, arguments.len(), rows.limits.fuel, rows.limits.text_bytes);
-    let mut is_over = watch(rows.limits.control);
+    let (mut is_over, float_body) = (watch(rows.limits.control), body.float_body());
     let (constant, varying): (Vec<_>, Vec<_>) = arguments.iter().enumerate().partition(|(_, own)| own.is_constant());
     constant.iter().for_each(|(index, argument)| body.set(*index, argument.at(0)));
     let mut value = |row: usize| {
@@ -292,6 +294,11 @@ fn call_body(function: u16, arguments: &[CallArgument<'_>], rows: &mut CallRows<
         }
         Target::Bits(ty, out) if let Some(convert) = unix_time_converter(function, arguments) => {
             rows.values(out, |row| convert(row).or_else(|| bits_of(ty, &value(row)?)));
+        }
+        Target::Bits(_, out)
+            if let (Some(body), [CallArgument::Bits(RegisterType::Float, values)]) = (float_body, arguments) =>
+        {
+            rows.values(out, |row| Some(body(f64::from_bits(values.at(row))).to_bits()));
         }
         Target::Bits(_, out) if let Some(parse) = text_parser(function, arguments) => rows.values(out, parse),
         Target::Bits(ty, out) => rows.values(out, |row| bits_of(ty, &value(row)?)),
@@ -351,7 +358,7 @@ pub(super) fn select(
 }
 
 /// Evaluates a text predicate for the first `len` rows.
-pub(super) fn answer(test: &TextTest, texts: &Texts, len: usize, answers: &mut Vec<u64>) {
+fn answer(test: &TextTest, texts: &Texts, len: usize, answers: &mut Vec<u64>) {
     answers.clear();
     match test {
         TextTest::Compare(comparison @ (Comparison::Equal | Comparison::NotEqual), other) => {
