@@ -2,28 +2,23 @@
 //! before it has a value.
 
 use super::WindowError;
+use super::groups::ScanGroups;
 use arrow_array::{Array, ArrayRef, Int64Array};
-use arrow_row::{RowConverter, SortField};
 use arrow_schema::{ArrowError, DataType};
-use foldhash::quality::RandomState;
 use quipu_calc::reduce::{NumberedGroups, ReduceError};
 use quipu_calc::render::{ResultColumn, column_of_array};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Column, RowState, Values};
 use quipu_spec::job::{ColumnType, Reduction, Scalar};
-use std::collections::HashSet;
 use std::sync::Arc;
-
-/// The memory overhead in bytes of one distinct value in the hash table, excluding the value's own bytes.
-const DISTINCT_VALUE_BYTES: usize = 56;
 
 pub(super) enum AggregateState {
     /// The same reducer states that `--by` uses. `rows` counts the rows so far, because `first` and `last` compare row
     /// numbers.
     Reducing { groups: NumberedGroups, rows: u64 },
     /// An exact distinct count, which keeps every value. `--by` instead estimates large counts with a warning, but a
-    /// per-row value cannot carry that warning.
-    Distinct { seen: HashSet<Box<[u8]>, RandomState>, counts: Vec<i64>, bytes: usize },
+    /// per-row value cannot carry that warning. `pairs` numbers the pairs of a group and a value.
+    Distinct { pairs: Box<ScanGroups>, counts: Vec<i64> },
     /// The finished aggregate values, one per group.
     Complete(ArrayRef),
 }
@@ -32,7 +27,7 @@ impl AggregateState {
     /// Creates the state for arguments of these `types`.
     pub(super) fn new(reduction: &Reduction, types: &[&DataType]) -> Self {
         if *reduction == Reduction::Distinct {
-            return Self::Distinct { seen: HashSet::default(), counts: Vec::new(), bytes: 0 };
+            return Self::Distinct { pairs: Box::default(), counts: Vec::new() };
         }
         let types = Vec::from_iter(types.iter().map(|ty| column_type(ty).0));
         Self::Reducing { groups: NumberedGroups::new(std::slice::from_ref(reduction), &types), rows: 0 }
@@ -47,7 +42,7 @@ impl AggregateState {
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
             Self::Reducing { groups, .. } => groups.memory_bytes(),
-            Self::Distinct { counts, bytes, .. } => size_of_val(&**counts) + bytes,
+            Self::Distinct { pairs, counts } => size_of_val(&**counts) + pairs.memory_bytes(),
             Self::Complete(values) => values.get_array_memory_size(),
         }
     }
@@ -64,18 +59,15 @@ impl AggregateState {
                     *rows += members.len() as u64;
                 }
             }
-            Self::Distinct { seen, counts, bytes } => {
+            Self::Distinct { pairs, counts } => {
                 counts.resize(count, 0);
-                let converter = RowConverter::new(vec![SortField::new(arguments[0].data_type().clone())])?;
-                let (values, mut key) = (converter.convert_columns(arguments)?, Vec::new());
-                for (row, group) in members.iter().enumerate().filter(|(row, _)| arguments[0].is_valid(*row)) {
-                    key.clear();
-                    key.extend(group.to_le_bytes());
-                    key.extend(values.row(row).data());
-                    if !seen.contains(&key[..]) {
-                        seen.insert(key[..].into());
-                        counts[*group as usize] += 1;
-                        *bytes += DISTINCT_VALUE_BYTES + key.len();
+                let groups = Arc::new(Int64Array::from_iter_values(members.iter().map(|group| (*group).into())));
+                let mut next = pairs.len() as u32;
+                for (row, pair) in pairs.numbers_of_keys(&[groups, Arc::clone(&arguments[0])])?.into_iter().enumerate()
+                {
+                    if pair == next {
+                        next += 1;
+                        counts[members[row] as usize] += i64::from(arguments[0].is_valid(row));
                     }
                 }
             }

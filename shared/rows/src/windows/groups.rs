@@ -1,6 +1,6 @@
 //! Numbers the groups of a scan in the order of their first rows.
 
-use super::{group_keys, key_column};
+use super::{encoded_rows, key_column};
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_schema::{ArrowError, DataType, TimeUnit};
 use quipu_calc::reduce::{KeyColumn, KeyNumbers};
@@ -9,6 +9,7 @@ use quipu_calc::render::column_of_array;
 use quipu_calc::windows::WindowScan;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Column, RowState};
+use std::sync::Arc;
 
 const BLOCK: usize = BLOCK_ROWS as usize;
 
@@ -54,10 +55,16 @@ impl ScanGroups {
             self.groups.resize(1, 0);
             return Ok(vec![0; batch.num_rows()]);
         }
-        if scan.keys.clone().all(|index| suits_column(batch.column(index))) {
-            return Ok(self.numbers_of(&Vec::from_iter(scan.keys.clone().map(|index| key_column(scan, batch, index)))));
+        self.numbers_of_keys(&Vec::from_iter(scan.keys.clone().map(|index| key_column(scan, batch, index))))
+    }
+
+    /// Like [`Self::numbers`], for one or more results of [`key_column`].
+    pub(super) fn numbers_of_keys(&mut self, keys: &[ArrayRef]) -> Result<Vec<u32>, ArrowError> {
+        if keys.iter().all(suits_column) {
+            return Ok(self.numbers_of(keys));
         }
-        let numbers = group_keys(scan, batch)?.iter().map(|key| self.keys.number_of_encoded(key.data())).collect();
+        let encoded = encoded_rows(&Vec::from_iter(keys.iter().map(|key| (Arc::clone(key), false))))?;
+        let numbers = encoded.iter().map(|key| self.keys.number_of_encoded(key.data())).collect();
         Ok(self.in_row_order(numbers))
     }
 
@@ -99,7 +106,6 @@ mod tests {
     use super::*;
     use arrow_array::{Int64Array, StringArray};
     use std::hash::Hash;
-    use std::sync::Arc;
 
     fn numbered_by_first_row<T: Hash + Eq>(keys: impl Iterator<Item = T>) -> Vec<u32> {
         let mut numbers = std::collections::HashMap::new();

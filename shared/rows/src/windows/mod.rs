@@ -132,9 +132,13 @@ fn key_column(scan: &WindowScan, batch: &RecordBatch, index: usize) -> ArrayRef 
 /// Encodes each row's `keys` columns as bytes that compare in the rows' sort order. Each key is
 /// `(column index, is descending)`. Nulls come last.
 fn key_rows(scan: &WindowScan, batch: &RecordBatch, keys: &[(usize, bool)]) -> Result<Rows, ArrowError> {
-    let columns = keys.iter().map(|(index, _)| decoded(&key_column(scan, batch, *index)));
-    let columns = columns.collect::<Result<Vec<_>, _>>()?;
-    let field = |(column, (_, descending)): (&ArrayRef, &(usize, bool))| {
+    encoded_rows(&Vec::from_iter(keys.iter().map(|(index, descending)| (key_column(scan, batch, *index), *descending))))
+}
+
+/// Like [`key_rows`], for results of [`key_column`].
+fn encoded_rows(keys: &[(ArrayRef, bool)]) -> Result<Rows, ArrowError> {
+    let columns = keys.iter().map(|(column, _)| decoded(column)).collect::<Result<Vec<_>, _>>()?;
+    let field = |(column, (_, descending)): (&ArrayRef, &(ArrayRef, bool))| {
         SortField::new_with_options(
             column.data_type().clone(),
             SortOptions { descending: *descending, nulls_first: false },
