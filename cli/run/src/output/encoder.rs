@@ -36,7 +36,7 @@ pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
 }
 
 /// Returns an encoder that writes `format` compressed with `codec`. `plain` is the encoder without compression, which
-/// is wrapped for text and replaced for Parquet and Arrow. Text is compressed on up to `slots` cores.
+/// is wrapped for text and replaced for Parquet and Arrow. Text and Parquet are compressed on up to `slots` cores.
 pub(crate) fn compressed(
     plain: Box<dyn Encoder>,
     format: Format,
@@ -45,7 +45,7 @@ pub(crate) fn compressed(
 ) -> Result<Box<dyn Encoder>, Failure> {
     let refuse = |what: &str| Failure::usage(format!("--compression of {what}"));
     Ok(match (format, codec) {
-        (Format::Parquet, Some(_)) => encode::parquet(codec),
+        (Format::Parquet, Some(_)) => encode::parquet_on(slots, codec),
         (_, None | Some(Codec::None)) => plain,
         (Format::Xlsx, Some(_)) => return Err(refuse("xlsx is none, because the format is a ZIP archive")),
         (Format::Arrow, Some(codec)) => {

@@ -101,7 +101,7 @@ impl<T> HeldRows<T> {
 }
 
 impl Splitter {
-    /// Reads `results` to their end, and passes each file to `sink`. Partitioned Parquet is decoded and encoded on
+    /// Reads `results` to their end, and passes each file to `sink`. Parquet is partitioned and recompressed on
     /// several threads, which changes neither the files nor their order.
     pub fn split(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
         self.split_on(0, results, sink)
@@ -270,7 +270,7 @@ impl Splitter {
             };
             return self.write_files(
                 next,
-                |held| ParquetJoiner::join_segments(&header, &held, self.codec),
+                |held| ParquetJoiner::with_codec(self.codec).with_threads(threads).join_segments(&header, &held),
                 1,
                 &empty,
                 sink,

@@ -24,7 +24,18 @@ pub trait Encoder: Send {
 
 /// Returns an encoder that joins a job's Parquet results into one Parquet file.
 pub fn parquet(codec: Option<Codec>) -> Box<dyn Encoder> {
-    Box::new(Joined(Some(codec.map_or_else(ParquetJoiner::default, ParquetJoiner::with_codec))))
+    parquet_on(1, codec)
+}
+
+/// Like [`parquet()`], on at most `slots` cores, or on all if it is 0. The bytes are the same.
+#[doc(hidden)]
+pub fn parquet_on(slots: u32, codec: Option<Codec>) -> Box<dyn Encoder> {
+    let joiner = codec.map_or_else(ParquetJoiner::default, ParquetJoiner::with_codec);
+    Box::new(Joined(Some(joiner.with_threads(compressing_threads(slots)))))
+}
+
+fn compressing_threads(slots: u32) -> usize {
+    COMPRESSING_THREADS_MAX.min(if slots == 0 { quipu_calc::cores() } else { slots as usize })
 }
 
 /// Returns an encoder that joins a job's Arrow IPC results into one uncompressed Arrow file.
@@ -50,8 +61,7 @@ pub fn compressed_text(plain: Box<dyn Encoder>, codec: Codec) -> Option<Box<dyn 
 /// Like [`compressed_text`], on at most `slots` cores, or on all if it is 0. The bytes are the same.
 #[doc(hidden)]
 pub fn compressed_text_on(slots: u32, plain: Box<dyn Encoder>, codec: Codec) -> Option<Box<dyn Encoder>> {
-    let threads = if slots == 0 { quipu_calc::cores() } else { slots as usize };
-    let members = OrderedTasks::new(threads.min(COMPRESSING_THREADS_MAX));
+    let members = OrderedTasks::new(compressing_threads(slots));
     match codec {
         Codec::Gzip | Codec::Zstd => Some(Box::new(CompressedText { plain, codec, text: Vec::new(), members })),
         _ => None,

@@ -35,7 +35,7 @@ pub use convert::convert;
 pub use delimited::delimited;
 pub use encoder::{
     ByLine, Encoder, LineEncoder, Verbatim, arrow, compressed_arrow, compressed_text, compressed_text_on, json_array,
-    parquet,
+    parquet, parquet_on,
 };
 pub use error::EncodeError;
 #[doc(hidden)]

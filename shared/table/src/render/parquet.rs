@@ -7,6 +7,7 @@
 use super::footer::{FooterWriter, MAGIC, chunk_range};
 use super::row_group::RowGroupWriter;
 use crate::TableError;
+use crate::dataset::in_parallel;
 use arrow_array::RecordBatch;
 use arrow_schema::{Metadata, Schema, SchemaRef};
 use bytes::{Bytes, BytesMut};
@@ -25,6 +26,8 @@ use quipu_columnar::{
 };
 use quipu_pages::{ChunkWriter, without_bounds};
 use quipu_spec::BLOCK_ROWS;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,6 +40,8 @@ const GROUP_CELLS_MAX: u64 = 8 * 1024 * 1024;
 /// The encoded size at which a row group is full. Writing it takes four times as much memory, which a worker with one
 /// slot has by default.
 const GROUP_BYTES: usize = 32 << 20;
+/// The least share of a row group that is worth a thread for recompressing it.
+const THREAD_BYTES_MIN: usize = 64 << 10;
 /// Size of each part's length prefix.
 const LENGTH_BYTES: usize = 8;
 /// Maximum size of a part. A larger length prefix is taken as corruption.
@@ -244,6 +249,8 @@ pub struct ParquetJoiner {
     partial: BytesMut,
     /// The compression codec of the output file; `None` keeps the codec of each incoming column chunk.
     codec: Option<Codec>,
+    /// The number of threads that recompress the columns of a row group. The default, 0, is like 1.
+    threads: usize,
     footer: Option<FooterWriter>,
     /// The next bytes of the file, most of which are slices of parts.
     segments: Vec<Bytes>,
@@ -253,6 +260,12 @@ impl ParquetJoiner {
     /// Creates a joiner for a file with this codec.
     pub fn with_codec(codec: Codec) -> Self {
         Self { codec: Some(codec), ..Self::default() }
+    }
+
+    /// Lets the joiner recompress columns on this many threads. The file is the same.
+    #[must_use]
+    pub fn with_threads(self, threads: usize) -> Self {
+        Self { threads, ..self }
     }
 
     /// Consumes the next chunk of a result, of any size. Returns the next bytes of the file.
@@ -324,17 +337,16 @@ impl ParquetJoiner {
     /// # Errors
     /// The bytes are not valid parts.
     pub fn join(header: &Bytes, groups: &[Bytes], codec: Codec) -> io::Result<Vec<u8>> {
-        Ok(Self::join_segments(header, groups, codec)?.concat())
+        Ok(Self::with_codec(codec).join_segments(header, groups)?.concat())
     }
 
     /// Like [`Self::join`], but returns consecutive segments that share the memory of `groups`. The last is the footer.
     ///
     /// # Errors
     /// The bytes are not valid parts.
-    pub fn join_segments(header: &Bytes, groups: &[Bytes], codec: Codec) -> io::Result<Vec<Bytes>> {
-        let mut joiner = Self::with_codec(codec);
-        std::iter::once(header).chain(groups).try_for_each(|part| joiner.append(part)).map_err(broken)?;
-        joiner.into_segments()
+    pub fn join_segments(mut self, header: &Bytes, groups: &[Bytes]) -> io::Result<Vec<Bytes>> {
+        std::iter::once(header).chain(groups).try_for_each(|part| self.append(part)).map_err(broken)?;
+        self.into_segments()
     }
 
     /// Encodes batches of one schema as a whole Parquet file. Only the entries of `metadata` that apply to the batches'
@@ -417,11 +429,18 @@ impl ParquetJoiner {
             if chunks.iter().any(|chunk| new_codec(chunk).is_some()) {
                 // Copy the unchanged chunks too, because a slice would keep the whole part in memory.
                 let mut pages = Vec::with_capacity(part.len());
-                for chunk in &mut chunks {
-                    let mut source = part.clone();
-                    if let Some(codec) = new_codec(chunk) {
-                        (source, *chunk) = recompressed(part, chunk, group.num_rows() as usize, codec)?;
-                    }
+                let convert = |index: &usize| match new_codec(&group.columns()[*index]) {
+                    Some(codec) => recompressed(part, group.column(*index), group.num_rows() as usize, codec),
+                    None => Ok((part.clone(), group.column(*index).clone())),
+                };
+                // Begin with the largest columns, so that the threads end together.
+                let mut order = Vec::from_iter(0..chunks.len());
+                order.sort_by_key(|index| Reverse(chunks[*index].uncompressed_size()));
+                let threads = self.threads.min(part.len().div_ceil(THREAD_BYTES_MIN));
+                let converted = BTreeMap::from_iter(order.iter().zip(in_parallel(&order, threads, convert)));
+                for (chunk, converted) in chunks.iter_mut().zip(converted.into_values()) {
+                    let source;
+                    (source, *chunk) = converted?;
                     pages.extend_from_slice(&source[chunk_range(&source, chunk)?]);
                 }
                 pages.shrink_to_fit();
@@ -567,7 +586,8 @@ mod tests {
         for (count, codec) in (1..=all.len()).flat_map(|count| [(count, Codec::Snappy), (count, Codec::Zstd)]) {
             let parts = &all[..count];
             let expected = plain_join(parts, codec);
-            assert!(ParquetJoiner::join_segments(&parts[0], &parts[1..], codec).unwrap().concat() == expected);
+            let joiner = ParquetJoiner::with_codec(codec).with_threads(2);
+            assert!(joiner.join_segments(&parts[0], &parts[1..]).unwrap().concat() == expected);
             let prefixed = parts.iter().map(|part| [&(part.len() as u64).to_le_bytes(), &part[..]].concat());
             let result = Bytes::from(Vec::from_iter(prefixed).concat());
             for len in [5, 3000, result.len()] {
@@ -581,14 +601,15 @@ mod tests {
     #[test]
     fn joined_file_shares_only_parts_that_keep_their_codec() {
         let groups = [part(9, Codec::Snappy), part(9, Codec::Zstd)];
-        let _file = ParquetJoiner::join_segments(&part(0, Codec::Snappy), &groups, Codec::Snappy).unwrap();
+        let _file = ParquetJoiner::with_codec(Codec::Snappy).join_segments(&part(0, Codec::Snappy), &groups).unwrap();
         assert_eq!(groups.each_ref().map(Bytes::is_unique), [false, true]);
     }
 
     #[test]
     fn part_that_lacks_its_pages_is_an_error() {
         let whole = part(30_000, Codec::Snappy);
-        let error = ParquetJoiner::join_segments(&whole.slice(whole.len() / 2..), &[], Codec::Snappy).unwrap_err();
+        let error =
+            ParquetJoiner::with_codec(Codec::Snappy).join_segments(&whole.slice(whole.len() / 2..), &[]).unwrap_err();
         assert!(error.to_string().contains("outside its file"));
     }
 
@@ -609,7 +630,8 @@ mod tests {
 
     #[test]
     fn footer_of_a_joined_parquet_file_names_the_current_version() {
-        let file = Bytes::from(ParquetJoiner::join_segments(&header(), &[], Codec::Snappy).unwrap().concat());
+        let file =
+            Bytes::from(ParquetJoiner::with_codec(Codec::Snappy).join_segments(&header(), &[]).unwrap().concat());
         assert_eq!(created_by(&file), format!("quipu version {0} (build {0})", env!("CARGO_PKG_VERSION")));
     }
 }
