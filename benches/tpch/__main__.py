@@ -6,7 +6,7 @@
     python3 benches/tpch filters     filtered rows and a conditional sum, on the same data as tpch
     python3 benches/tpch floats      a sum and one more column, on 4 million rows of floats
     python3 benches/tpch trips       eleven jobs on 6 million trips in monthly files, with nulls and timestamps
-    python3 benches/tpch files       one job on those trips in 1, 12 and 1,000 files
+    python3 benches/tpch files       two jobs on those trips in 1, 12 and 1,000 files
     python3 benches/tpch variations  fourteen jobs on 4 million orders, with other writers, codecs and keys
     python3 benches/tpch texts       six jobs on those orders whose keys, aggregates or output are text
     python3 benches/tpch keys        six jobs on the trips and the orders with many groups in random order

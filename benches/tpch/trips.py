@@ -68,6 +68,13 @@ def tips(name: str, path: Path, pl: Polars) -> Job:
     return Source(path, pl).groups(name, "pay", "mean(tip),sum(fare)", [pl.col.tip.mean(), pl.col.fare.sum()])
 
 
+def with_total(name: str, path: Path, pl: Polars) -> Job:
+    table = Source(path, pl)
+    sql = f"select *, fare + tip as total from {table.sql}"
+    frame = table.frame.with_columns(total=pl.col.fare + pl.col.tip)
+    return Job(name, path, ["--set", "total=fare + tip"], sql, frame).to_parquet(sorted_shape("total", ROW_HASH))
+
+
 def files(data: Path, months: Path, pl: Polars) -> list[Job]:
     tables = {
         "one file": data / "one.parquet",
@@ -75,7 +82,8 @@ def files(data: Path, months: Path, pl: Polars) -> list[Job]:
         "1,000 files": data / "thousand",
         "one file with 1,000 row groups": data / "small-groups.parquet",
     }
-    return [tips(name, path, pl) for name, path in tables.items()]
+    extended = [with_total(f"a new column, {name}", tables[name], pl) for name in ["one file", "12 files"]]
+    return [*(tips(name, path, pl) for name, path in tables.items()), *extended]
 
 
 def trips(data: Path, pl: Polars) -> list[Job]:

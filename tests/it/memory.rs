@@ -7,9 +7,10 @@ use crate::support::command::{self, DEADLINE, Ran};
 use crate::support::disk::SmallDisk;
 use crate::support::{Cluster, incompressible_table, wait_for};
 use arrow_array::types::Int32Type;
-use arrow_array::{ArrayRef, DictionaryArray, Int32Array, RecordBatch, StringArray};
+use arrow_array::{ArrayRef, DictionaryArray, Int32Array, Int64Array, RecordBatch, StringArray};
 use arrow_ipc::writer::FileWriter;
 use nix::sys::signal::Signal;
+use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::data_type::{ByteArray, ByteArrayType, Int64Type};
 use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
@@ -155,6 +156,27 @@ fn dictionary_encoded_text_is_written_in_bounded_memory() {
         assert_eq!((ran.code, bytes), (Some(0), rows as u64 * 30_003 + 9), "{}", ran.err);
         assert!(peak < EMBEDDED_BYTES_MAX + padding, "{peak} bytes with {slots} slots and the limit {limit:?}");
     }
+}
+
+#[test]
+fn dataset_with_a_large_row_group_is_rewritten_in_the_least_memory() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let scattered = |column: i64| {
+        let values = (0..900_000_i64).map(|row| (row << 3 | column).wrapping_mul(0x5851_f42d_4c95_7f2d));
+        (format!("c{column}"), Arc::new(Int64Array::from_iter_values(values)) as ArrayRef, true)
+    };
+    let batch = RecordBatch::try_from_iter_with_nullable((0..5).map(scattered)).expect("a batch");
+    let (input, output) = (dir.path().join("k=1"), dir.path().join("out.parquet"));
+    std::fs::create_dir(&input).expect("a directory");
+    let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).set_dictionary_enabled(false);
+    let file = File::create(input.join("rows.parquet")).expect("a file");
+    let mut writer = ArrowWriter::try_new(file, batch.schema(), Some(properties.build())).expect("a writer");
+    let footer = writer.write(&batch).and_then(|()| writer.close()).expect("written");
+    assert_eq!(footer.num_row_groups(), 1);
+    let mut rewrite = command::quipu(&["map", text(&input), "-o", text(&output), "--quiet"]);
+    rewrite.env("QUIPU_WORKER__MEMORY_BYTES_MAX", (64 << 20).to_string());
+    let (_, ran, _) = measured(rewrite.spawn().expect("start quipu"));
+    assert_eq!(ran.code, Some(0), "{}", ran.err);
 }
 
 #[test]

@@ -34,6 +34,7 @@ QUERIES = [
     # A declared float is also the type in which files with different decimals are copied, so the query copies none.
     "--types=m=float,wide=float --where=m>1 --set=x=m+wide --select=id,x",
 ]
+COPYING_QUERIES = ["--set=next=id+1", "--set=before=lag(id,1,g) --drop=n", "--set=r=floor_div(1,id) --on-error=null"]
 # Partition values that need escapes, or that look like another type.
 PARTITION_KEYS = ["a/b=c", "50%", "%41", " ", "Zürich", "01", "1", "true", "2025-01-31"]
 PARTITION_QUERIES = [
@@ -120,6 +121,45 @@ def drifting_types(trial: Trial, seed: str) -> None:
         require(line == wanted, f"{line} in place of {wanted}")
 
 
+def copied_files(trial: Trial, seed: str) -> None:
+    """Large files whose types and codecs differ give the Parquet rows of one file, and the same bytes on a cluster."""
+    rng, number = Random(seed), int(seed.rsplit("/", 1)[1])
+    parts = [pa.concat_tables([part] * (rng.randint(40_000, 70_000) // len(part))) for part in random_parts(rng)]
+    parts = [part.combine_chunks() for part in parts]
+
+    def parquet(table: pa.Table, codec: str) -> bytes:
+        out = io.BytesIO()
+        pq.write_table(table, out, row_group_size=rng.choice([33_001, 70_000]), compression=codec)
+        return out.getvalue()
+
+    def output(files: dict[str, bytes], on_cluster: bool = False) -> bytes:
+        query = COPYING_QUERIES[number % len(COPYING_QUERIES)].split()
+        outcome = trial.execute(Command(["map", "t", *query, "-o", "out.parquet"], files, "out.parquet"), on_cluster)
+        require(outcome.exit == 0, f"exit code {outcome.exit}: {outcome.stderr.strip()}")
+        return outcome.files["out.parquet"]
+
+    files = {f"t/{index}.parquet": parquet(part, rng.choice(["snappy", "zstd"])) for index, part in enumerate(parts)}
+    # Uncompressed chunks are never copied.
+    copied, encoded = output(files), output({"t/all.parquet": parquet(united(parts), "none")})
+    require(output(files, on_cluster=True) == copied, "a cluster writes other bytes")
+    own, expected = (pq.ParquetFile(io.BytesIO(file)) for file in (copied, encoded))
+    require(own.num_row_groups >= len(parts), "the row groups of the files are not kept")
+    rows = expected.read()
+    require(own.read().select(rows.column_names).cast(rows.schema).equals(rows), "the rows differ")
+
+
+def copied_floats(trial: Trial, _seed: str) -> None:
+    """Floats that are copied from several files have no bounds that omit their NaN, and ints keep their bounds."""
+    out, rows = io.BytesIO(), range(20_000)
+    pq.write_table(pa.table({"id": rows, "x": [float("nan") if row == 5 else 1.0 for row in rows]}), out)
+    files = {f"t/{number}.parquet": out.getvalue() for number in range(2)}
+    outcome = trial.execute(Command(["map", "t", "-o", "out.parquet"], files, "out.parquet"))
+    require(outcome.exit == 0, f"exit code {outcome.exit}: {outcome.stderr.strip()}")
+    group = pq.read_metadata(io.BytesIO(outcome.files["out.parquet"])).row_group(1)
+    has_bounds = [group.column(index).statistics.has_min_max for index in range(2)]
+    require(has_bounds == [True, False], f"the columns have bounds: {has_bounds}")
+
+
 def close_keys(trial: Trial, seed: str) -> None:
     """In one file and in several, --unique and --sort tell close keys apart, and --by does so or warns."""
     rng, key = Random(seed), CLOSE_KEYS[int(seed.rsplit("/", 1)[1]) % len(CLOSE_KEYS)]
@@ -169,6 +209,8 @@ def pruned_schemas(trial: Trial, seed: str) -> None:
 
 CHECKS = {
     drifting_types: 3 * len(QUERIES),
+    copied_files: len(COPYING_QUERIES),
+    copied_floats: 1,
     close_keys: 2 * len(CLOSE_KEYS),
     partition_values: len(PARTITION_QUERIES),
     pruned_schemas: len(PRUNED_QUERIES),

@@ -14,7 +14,6 @@ use quipu_dataset::windows::{
 };
 use quipu_net::wire::RunSource;
 use quipu_spec::block::RowError;
-use quipu_spec::job::{JobKind, TableInput};
 use quipu_spec::stage::{Stage, StageRun, WindowStep};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -59,9 +58,7 @@ pub(crate) fn lookups(
     };
     let mut all = BTreeMap::from_iter(task.job.spec.lookups.keys().zip(task.lookups.iter().cloned()));
     let program = task.job.program().map_err(RunError::from)?;
-    // The chunks of a dataset are never copied, and its `input` is still the encoded list of its files.
-    let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
-    let may_copy = stage == Stage::Rows && !is_dataset && !program.window_passes().is_empty();
+    let may_copy = stage == Stage::Rows && !program.window_passes().is_empty();
     let rows = &if may_copy { program.evaluated_rows(rows, input)? } else { rows.clone() };
     let passes = program.window_passes().iter().zip(0..);
     for (pass, level) in passes.take_while(|(_, level)| Stage::Window(*level, WindowStep::Scan) < stage) {

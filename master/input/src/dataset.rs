@@ -130,14 +130,14 @@ impl RowIndex {
     pub fn pulled_bytes(&self, shard: &PulledShard) -> Option<u64> {
         match self {
             Self::File(index) => index.pulled_bytes(shard),
-            Self::Dataset(index) => index.input_bytes(&shard.range()),
+            Self::Dataset(index) => index.input_bytes_for(&shard.range(), &shard.columns),
         }
     }
 
     pub fn read_pulled(&self, shard: &PulledShard, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         match self {
             Self::File(index) => index.read_pulled(shard, offset, len),
-            Self::Dataset(index) => index.read_input(&shard.range(), offset, len),
+            Self::Dataset(index) => index.read_input_for(&shard.range(), &shard.columns, offset, len),
         }
     }
 }

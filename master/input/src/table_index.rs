@@ -82,7 +82,7 @@ pub fn table_code(error: &TableError) -> Code {
 pub struct PulledShard {
     first_row: u64,
     rows: u64,
-    columns: Arc<ShardColumns>,
+    pub(crate) columns: Arc<ShardColumns>,
     /// The layout of the bytes that the worker pulls. It is cached across chunks, because computing it reads the whole
     /// footer.
     packing: OnceLock<Packing>,

@@ -84,14 +84,14 @@ pub fn clear_assigned(spec: &mut JobSpec) {
 
 /// Returns whether the stored job is what a client of an earlier release would submit for the same command as
 /// `request`. The spec from such a client has no sort order, row limit, declared column types, file sources,
-/// `output_read` or `copy_zstd`; a stored job with any of them does not match. Such a client also binds totals itself
-/// and has different warnings, so both are ignored, as are the fields that the master fills. The other arguments are
+/// `output_read`, `copy_zstd` or `copy_parts`; a stored job with any of them does not match. Such a client also binds
+/// totals itself and has different warnings, so both are ignored, as are the fields that the master fills. The other arguments are
 /// those of [`is_from_another_version`].
 pub fn is_from_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnOnce() -> Option<Bytes>) -> bool {
     let mut older = request.clone();
     (older.client_limit, older.keyed_text, older.output_read) = (None, None, None);
     clear_assigned(&mut older);
-    older.copy_zstd = false;
+    (older.copy_zstd, older.copy_parts) = (false, false);
     older.sort_columns.clear();
     older.warnings.clear();
     older.sources.take_if(|sources| sources.is_resolved);
@@ -148,8 +148,8 @@ mod tests {
     }
 
     #[test]
-    fn job_of_an_older_client_is_recognized_without_copy_zstd() {
-        assert!(repeats(&JobSpec { copy_zstd: true, ..job("x") }, &job("x")));
+    fn job_of_an_older_client_is_recognized_without_new_kinds_of_copies() {
+        assert!(repeats(&JobSpec { copy_zstd: true, copy_parts: true, ..job("x") }, &job("x")));
     }
 
     #[test]

@@ -39,8 +39,24 @@ impl ShardColumns {
     /// Returns the byte ranges of `file` that the shard covering `rows` needs. Column chunks that are copied without
     /// decoding are sent only to the shard in which their row group begins.
     pub fn packing(&self, file: &ColumnarFile, rows: &Range<u64>) -> Packing {
-        let copy = self.copy_to.as_ref().and_then(|target| Some((ChunkCopy::new(file, target)?, target)));
-        let Some(((copy, target), parquet)) = copy.zip(file.parquet()) else {
+        self.packing_for(self.copy_to.as_ref().and_then(|target| ChunkCopy::new(file, target)), file, rows)
+    }
+
+    /// Like [`Self::packing`], for `rows` within a file of a dataset. `positions` has the index in the file of each of
+    /// the dataset's columns.
+    pub fn part_packing(&self, file: &ColumnarFile, positions: &[Option<usize>], rows: &Range<u64>) -> Packing {
+        let stored = |columns: &[usize]| {
+            let mut stored = Vec::from_iter(columns.iter().filter_map(|column| *positions.get(*column)?));
+            stored.sort_unstable();
+            stored
+        };
+        let copy_to = self.copy_to.as_ref().map(|target| target.in_part(positions));
+        let copy = copy_to.as_ref().and_then(|target| ChunkCopy::for_part(file, target, 0));
+        Self { all: stored(&self.all), wanted: stored(&self.wanted), copy_to }.packing_for(copy, file, rows)
+    }
+
+    fn packing_for(&self, copy: Option<ChunkCopy>, file: &ColumnarFile, rows: &Range<u64>) -> Packing {
+        let (Some(copy), Some(target), Some(parquet)) = (copy, &self.copy_to, file.parquet()) else {
             return file.packing(rows, Some(&self.all));
         };
         let mut decoded = [&copy.decoded(target)[..], &self.wanted].concat();

@@ -1,7 +1,7 @@
 //! Resolves the tables of a job: opens them, and adapts the job's spec to their schemas. Clients and masters run the
 //! same code.
 
-use crate::copying::may_copy_chunks;
+use crate::copying::plan_copying;
 use crate::empty::fit_empty_columns;
 use crate::lookups::{OpenLookups, keep_text_keys};
 use crate::{OpenTable, PlanError, TableOpener};
@@ -92,9 +92,7 @@ impl TableOpener {
         let as_typed = partitions_of(spec, hints).is_some() && table.as_ref().is_some_and(|own| !own.has_unseen_rows);
         fit_empty_columns(spec, empty, &lookups, as_typed, &self.limits.formula);
         if let (Some(table), Some(_)) = (&table, input) {
-            let open = |path: &_| self.storage.folders.open(None, path).ok();
-            spec.copy_chunks = may_copy_chunks(spec, table, &self.limits.formula, open);
-            spec.copy_zstd = spec.copy_chunks;
+            plan_copying(spec, table, &self.storage, &self.limits.formula);
         }
         if let (JobKind::Map { schema, .. }, Some(table), Some(_)) = (&spec.kind, &table, input) {
             table.untyped_columns(schema).iter().for_each(|warning| self.observer.warn(warning));

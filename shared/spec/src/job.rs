@@ -173,6 +173,10 @@ pub struct JobSpec {
     /// must agree on this, including those that an earlier release has completed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub copy_zstd: bool,
+    /// With `copy_chunks`: also copies from a dataset. The output then has the row groups of all its files, including those
+    /// whose columns are encoded again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub copy_parts: bool,
     /// With `copy_chunks` and a `sink`: the rows in a row group of the input. Shards are sized to hold equally many groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_group_rows: Option<u64>,
@@ -247,6 +251,7 @@ impl JobSpec {
             end_row: None,
             copy_chunks: false,
             copy_zstd: false,
+            copy_parts: false,
             copied_group_rows: None,
             keyed_text: None,
             sort_columns: Vec::new(),

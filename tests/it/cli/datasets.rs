@@ -3,6 +3,10 @@
 use crate::support::Cluster;
 use crate::support::command::{Ran, finish, quipu};
 use arrow_array::{ArrayRef, Int32Array, Int64Array, LargeStringArray, NullArray, RecordBatch, StringArray};
+use parquet::arrow::ArrowWriter;
+use parquet::basic::Compression;
+use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
+use parquet::file::properties::WriterProperties;
 use serde_json::{Value, json};
 use std::fs;
 use std::io::Write;
@@ -99,6 +103,28 @@ fn table_split_into_files_gives_the_same_result_as_one_file() {
     says(files.run("QUIPU_LIMITS__TABLE_FILES_MAX=5 map x csv").fails(65), &["limits.table_files_max"]);
     says(files.run("map x 'csv/*.tsv'").fails(66), &["csv/*.tsv"]);
     says(files.run("map csv/0.csv csv/2.csv --reduce 'n=sum(id)'").ok(), &["4096"]);
+}
+
+/// Rewrites a file of `batch` for each size of row groups, and returns the output's footer.
+fn rewritten(batch: &RecordBatch, group_rows: &[usize]) -> ParquetMetaData {
+    let files = Files::new(&[]);
+    for (number, rows) in group_rows.iter().enumerate() {
+        let properties = WriterProperties::builder().set_compression(Compression::SNAPPY);
+        let properties = properties.set_max_row_group_row_count(Some(*rows)).build();
+        let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).unwrap();
+        writer.write(batch).unwrap();
+        files.write(&format!("in/{number}.parquet"), writer.into_inner().unwrap());
+    }
+    files.run("map in -o out.parquet").ok();
+    ParquetMetaDataReader::new().parse_and_finish(&bytes::Bytes::from(files.read("out.parquet"))).unwrap()
+}
+
+#[test]
+fn rewrite_keeps_the_row_groups_unless_many_are_small() {
+    let ids: ArrayRef = Arc::new(Int64Array::from_iter_values(0..20_000));
+    let batch = RecordBatch::try_from_iter_with_nullable([("id", ids, true)]).unwrap();
+    assert_eq!(rewritten(&batch, &[20_000; 4]).num_row_groups(), 4);
+    assert_eq!(rewritten(&batch, &[20_000, 20_000, 20_000, 100]).num_row_groups(), 1);
 }
 
 #[test]

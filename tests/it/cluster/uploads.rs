@@ -166,6 +166,70 @@ fn row_groups_that_span_shards_are_copied_as_in_an_embedded_run() {
     }
 }
 
+/// Writes a dataset whose files differ in their row groups, codecs and types. Returns the sizes of all row groups.
+fn write_uneven_files(directory: &std::path::Path) -> Vec<i64> {
+    use arrow_array::{ArrayRef, Decimal128Array, Int64Array, RecordBatch, StringArray};
+    use parquet::basic::Compression::{SNAPPY, UNCOMPRESSED, ZSTD};
+    use std::sync::Arc;
+    let files = [(150_001, 70_001), (0, 1), (30_000, 30_000), (7, 7), (140_000, 140_000), (20_000, 20_000)];
+    let (mut first, mut groups) = (0, Vec::new());
+    for (number, (rows, group_rows)) in files.into_iter().chain([(17_000, 17_000); 2]).enumerate() {
+        let ids = first..first + rows;
+        first += rows;
+        let cents = Decimal128Array::from_iter_values(ids.clone().map(|id| (id % 9_973).into()));
+        let cents = cents.with_precision_and_scale(8 + u8::from(number == 2), 2 + i8::from(number == 2));
+        let names = StringArray::from_iter(ids.clone().map(|id| (id % 7 > 0).then(|| format!("n{}", id % 11))));
+        let mut columns: Vec<(_, ArrayRef, _)> = vec![
+            ("id", Arc::new(Int64Array::from_iter_values(ids.clone())), true),
+            ("price", Arc::new(cents.expect("a valid type")), true),
+            ("name", Arc::new(names), true),
+            ("sparse", Arc::new(Int64Array::from_iter_values(ids.map(|id| id % 5))), true),
+        ];
+        if number == 4 {
+            columns.pop();
+            columns.reverse();
+        }
+        let batch = RecordBatch::try_from_iter_with_nullable(columns).expect("a batch");
+        let properties = parquet::file::properties::WriterProperties::builder()
+            .set_compression(if number % 2 == 0 { SNAPPY } else { ZSTD(Default::default()) })
+            .set_column_compression("name".into(), if number == 0 { UNCOMPRESSED } else { SNAPPY })
+            .set_max_row_group_row_count(Some(group_rows));
+        let partition = directory.join(format!("part={number}"));
+        std::fs::create_dir_all(&partition).expect("a directory");
+        let file = std::fs::File::create(partition.join("rows.parquet")).expect("a file");
+        let mut writer =
+            parquet::arrow::ArrowWriter::try_new(file, batch.schema(), Some(properties.build())).expect("a writer");
+        let footer = writer.write(&batch).and_then(|()| writer.close()).expect("written");
+        groups.extend(footer.row_groups().iter().map(|group| group.num_rows()));
+    }
+    groups
+}
+
+#[test]
+fn row_groups_of_many_files_are_copied_as_in_an_embedded_run() {
+    use parquet::file::metadata::ParquetMetaDataReader;
+    let cluster = Cluster::start(2);
+    let path = |name: &str| cluster.dir.path().join(name).display().to_string();
+    let groups = write_uneven_files(path("in").as_ref());
+    for options in [
+        &["--set", "next=id + 1", "--draw", "u=uniform(0,1)"][..],
+        &["--set", "before=lag(id, 1, sparse)", "--drop", "sparse", "--rename", "id=name,name=id"],
+        &["--set", "ratio=floor_div(1, id % 70000)", "--on-error", "null"],
+    ] {
+        let input = path("in");
+        let job = [&["map", &input], options].concat();
+        cluster.output(&[&job[..], &["-o", &path("remote.parquet")]].concat());
+        run(&[&job[..], &["--slots", "1", "-o", &path("local.parquet")]].concat()).ok();
+        let [remote, local] =
+            ["remote.parquet", "local.parquet"].map(|name| std::fs::read(path(name)).expect("an output"));
+        assert!(remote == local, "{options:?}");
+        let footer = ParquetMetaDataReader::new().parse_and_finish(&bytes::Bytes::from(local)).expect("a footer");
+        assert_eq!(Vec::from_iter(footer.row_groups().iter().map(|group| group.num_rows())), groups, "{options:?}");
+        let expected = run(&[&job[..], &["-O", "csv"]].concat()).ok();
+        assert!(run(&["map", &path("local.parquet"), "-O", "csv"]).ok() == expected, "{options:?}");
+    }
+}
+
 #[test]
 fn row_groups_of_long_rows_end_by_size_as_in_an_embedded_run() {
     use parquet::file::metadata::ParquetMetaDataReader;

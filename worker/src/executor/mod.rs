@@ -181,6 +181,8 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
         return windows::keep_arguments(reader, level, commit::checked(task, storage, arguments)?);
     }
     let run_as = |rows: Range<u64>, other: Option<&JobProgram>| -> Result<ProgramOutput, AttemptFailure> {
+        let parts = dataset_parts(task, input, storage)?;
+        let input = parts.as_ref().unwrap_or(input);
         Ok(run(task, other, rows.clone(), input, &windows::lookups(reader, &rows, input)?, args)?)
     };
     let run = |rows: Range<u64>| commit::checked(task, storage, || run_as(rows, None));
@@ -219,12 +221,13 @@ fn window_arguments(
     args: &ExecutorArgs,
 ) -> Result<ShardArguments, AttemptFailure> {
     let pass = windows::pass_of(task, level)?;
+    let parts = dataset_parts(task, input, &args.storage)?;
+    let input = parts.as_ref().unwrap_or(input);
     if task.job.spec.queue.cache && args.cache.is_some() {
         return Ok(ShardArguments::decode(pass, run(task, None, rows.clone(), input, lookups, args)?)?);
     }
-    let parts = dataset_parts(task, input, &args.storage)?;
-    let input = (parts.as_ref().unwrap_or(input), lookups);
-    let (output, batches) = pass.arguments.run_unencoded(rows.clone(), input, &task.control, &args.memory)?;
+    let (output, batches) =
+        pass.arguments.run_unencoded(rows.clone(), (input, lookups), &task.control, &args.memory)?;
     Ok(ShardArguments { output, batches })
 }
 
@@ -236,7 +239,7 @@ fn run(
     range: Range<u64>,
     input: &ProgramInput,
     lookups: &[Arc<LoadedLookup>],
-    ExecutorArgs { memory, storage, cache, exchange, .. }: &ExecutorArgs,
+    ExecutorArgs { memory, cache, exchange, .. }: &ExecutorArgs,
 ) -> Result<ProgramOutput, RunError> {
     let stage = Stage::from_id(task.lease.job);
     let program = match (other, stage) {
@@ -244,8 +247,6 @@ fn run(
         (None, Some(Stage::Window(level, _))) => &windows::pass_of(task, level)?.arguments,
         _ => task.job.program()?,
     };
-    let parts = dataset_parts(task, input, storage)?;
-    let input = parts.as_ref().unwrap_or(input);
     let cache = if task.job.spec.queue.cache && other.is_none() { cache.as_ref() } else { None };
     let entry =
         cache.and_then(|cache| Some((cache, task.job.fingerprints.for_shard(program, &range, input, &task.control)?)));

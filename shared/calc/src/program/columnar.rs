@@ -32,7 +32,7 @@ pub(crate) struct OpenFile {
     /// those.
     kept: Arc<KeptPages>,
     /// The files that are currently open, if the table is a dataset of several files.
-    parts: Arc<OpenParts>,
+    pub(super) parts: Arc<OpenParts>,
     pub(super) cutoffs: Cutoffs,
 }
 

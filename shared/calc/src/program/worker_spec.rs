@@ -101,6 +101,7 @@ pub(super) fn lean(spec: &JobSpec) -> JobSpec {
         end_row: spec.end_row,
         copy_chunks: spec.copy_chunks,
         copy_zstd: spec.copy_zstd,
+        copy_parts: spec.copy_parts,
         copied_group_rows: None,
         keyed_text: spec.keyed_text.clone(),
         sort_columns: spec.sort_columns.clone(),

@@ -50,6 +50,8 @@ impl LocalTable {
         let mut omission = None;
         out.write_all(&csv_line(HEADER, b',')).map_err(internal)?;
         if let Some(first) = first_failed {
+            // A shard that copies chunks would read beyond the rows of its lookups.
+            let spec = &JobSpec { copy_parts: false, ..spec.clone() };
             let program = JobProgram::compile(spec, limits, TierChoice::Auto).map_err(internal)?;
             let (rows, control) = (self.count_rows()?, Arc::new(RunControl::keeping_errors()));
             let (mut next, mut found) = (first / BLOCK_ROWS * BLOCK_ROWS, 0);

@@ -1,16 +1,15 @@
 //! Opens the Parquet or Arrow files of a dataset's shard, and locates the dataset's columns in them.
 
-use super::schema::positions_in_part;
+use super::schema::positions_in_file;
 use super::slices::{PartSlice, TextSpan};
 use super::{PartBytes, PartSlices};
 use crate::TableError;
 use crate::read::scalar_of;
 use arrow_schema::{DataType, SchemaRef};
-use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_columnar::{ColumnOrigin, ColumnarFile, ColumnarReader, FileSlice, KeptPages, RowsRequest, unpack};
 use quipu_kernel::memory::RunMemory;
-use quipu_spec::job::{ColumnType, TableSchema};
+use quipu_spec::job::{ColumnType, TableFormat, TableSchema};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,12 +22,36 @@ const PARTS_KEPT_MAX: usize = 4;
 pub struct OpenParts(Mutex<VecDeque<OpenPart>>);
 
 #[derive(Clone, Debug)]
-struct OpenPart {
+pub(super) struct OpenPart {
     number: usize,
     /// The opened file or object; `None` if the part's bytes were sent with the shard.
-    bytes: Option<PartBytes>,
-    file: ColumnarFile,
+    pub(super) bytes: Option<PartBytes>,
+    pub(super) file: ColumnarFile,
     kept: Arc<KeptPages>,
+}
+
+impl OpenParts {
+    /// Opens the file of the slice `at`, and keeps it open if other shards also read it.
+    pub(super) fn open(&self, slices: &PartSlices, at: usize, format: TableFormat) -> Result<OpenPart, TableError> {
+        let (slice, sent) = &slices.slices[at];
+        let number = slice.number;
+        let part = |file, bytes| OpenPart { number, bytes, file, kept: Arc::default() };
+        if let Some(sent) = sent {
+            return Ok(part(ColumnarFile::open(format, unpack(format, sent)?)?, None));
+        }
+        if let Some(known) = self.0.lock().iter().find(|part| part.number == number) {
+            return Ok(known.clone());
+        }
+        let bytes = slices.opener.open(&slice.part, slice.dir.as_deref())?;
+        let file = ColumnarFile::open(format, bytes.source()?).or_else(|error| bytes.check(Err(error)))?;
+        let part = part(file, Some(bytes));
+        if slice.rows != (0..part.file.rows()) {
+            let mut open = self.0.lock();
+            open.push_front(part.clone());
+            open.truncate(PARTS_KEPT_MAX);
+        }
+        Ok(part)
+    }
 }
 
 impl PartSlices {
@@ -69,9 +92,8 @@ impl PartSlices {
         };
         let count = self.slices.len();
         let begin = move |at: usize| {
-            let (slice, sent) = &self.slices[at];
             self.read_ahead(at);
-            files.begin(slice, sent.as_ref()).map_err(|error| error.in_part(&slice.part.name))
+            files.begin(at).map_err(|error| error.in_part(&self.slices[at].0.part.name))
         };
         ColumnarReader::from_files(Box::new((0..count).map(begin)), schema, request, memory)
     }
@@ -92,39 +114,19 @@ struct FileLayout {
     types: SchemaRef,
     /// The number of partition values.
     constants: usize,
-    /// The result of [`positions_in_part`].
+    /// The result of [`positions_in_file`].
     positions: Vec<Option<usize>>,
 }
 
 impl ShardFiles {
-    fn open(&self, slice: &PartSlice, sent: Option<&Bytes>) -> Result<OpenPart, TableError> {
-        let (format, number) = (self.schema.format, slice.number);
-        let part = |file, bytes| OpenPart { number, bytes, file, kept: Arc::default() };
-        if let Some(sent) = sent {
-            return Ok(part(ColumnarFile::open(format, unpack(format, sent)?)?, None));
-        }
-        if let Some(known) = self.open.0.lock().iter().find(|part| part.number == number) {
-            return Ok(known.clone());
-        }
-        let bytes = self.slices.opener.open(&slice.part, slice.dir.as_deref())?;
-        let file = ColumnarFile::open(format, bytes.source()?).or_else(|error| bytes.check(Err(error)))?;
-        let part = part(file, Some(bytes));
-        if slice.rows != (0..part.file.rows()) {
-            let mut open = self.open.0.lock();
-            open.push_front(part.clone());
-            open.truncate(PARTS_KEPT_MAX);
-        }
-        Ok(part)
-    }
-
-    fn begin(&mut self, slice: &PartSlice, sent: Option<&Bytes>) -> Result<FileSlice, TableError> {
-        let OpenPart { bytes, file, kept, .. } = self.open(slice, sent)?;
+    fn begin(&mut self, at: usize) -> Result<FileSlice, TableError> {
+        let (slice, _) = &self.slices.slices[at];
+        let OpenPart { bytes, file, kept, .. } = self.open.open(&self.slices, at, self.schema.format)?;
         let (types, constants) = (file.types(), slice.part.values.len());
         let FileLayout { positions, .. } = match &mut self.layout {
             Some(layout) if layout.types == *types && layout.constants == constants => layout,
             other => {
-                let names = Vec::from_iter(types.fields().iter().map(|field| field.name().as_str()));
-                let positions = positions_in_part(&self.schema, constants, &names)?;
+                let positions = positions_in_file(&self.schema, &slice.part, &file)?;
                 other.insert(FileLayout { types: Arc::clone(types), constants, positions })
             }
         };

@@ -2,12 +2,12 @@
 
 use super::range_index::BlockStart;
 use super::records::CsvLayout;
-use super::schema::positions_in_part;
+use super::schema::positions_in_file;
 use super::slices::{PartSlice, TextSpan, contents};
 use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, PartSlices, in_parallel};
 use crate::{RecordIndexer, TableError};
 use parking_lot::{Mutex, RwLock};
-use quipu_columnar::{ColumnarFile, Packing, Source};
+use quipu_columnar::{ColumnarFile, Packing, ShardColumns, Source};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::dataset::{PartLocation, TablePart};
 use quipu_spec::job::{TableFormat, TableSchema};
@@ -323,8 +323,7 @@ impl DatasetIndex {
     /// not match the schema is sent with all of them, and its shard reports the error.
     fn sent_columns_of(&self, part: &TablePart, file: &ColumnarFile) -> Option<Arc<[usize]>> {
         let sent = self.sent_columns.as_ref()?;
-        let names = Vec::from_iter(file.types().fields().iter().map(|field| field.name().as_str()));
-        let positions = positions_in_part(&self.schema, part.values.len(), &names).ok()?;
+        let positions = positions_in_file(&self.schema, part, file).ok()?;
         let mut columns = Vec::from_iter(sent.iter().filter_map(|column| *positions.get(*column)?));
         columns.sort_unstable();
         Some(columns.into())
@@ -386,7 +385,7 @@ impl DatasetIndex {
         });
     }
 
-    fn cut(&self, rows: &Range<u64>) -> Option<(Vec<PartSlice>, Vec<Payload>)> {
+    fn cut(&self, rows: &Range<u64>, needed: &ShardColumns) -> Option<(Vec<PartSlice>, Vec<Payload>)> {
         if rows.end > self.rows_known() {
             return None;
         }
@@ -401,7 +400,12 @@ impl DatasetIndex {
             let payload = indexed.uploaded.clone().map(|uploaded| match uploaded {
                 UploadedPart::Text(source) => Payload::Text(source, text.bytes.clone()),
                 UploadedPart::Columns(file, columns) => {
-                    Payload::Columns(Arc::clone(&file), file.packing(&own, columns.as_deref()))
+                    let positions = || positions_in_file(&self.schema, &self.parts[number], &file).ok();
+                    let packing = match needed.copy_to.as_ref().and_then(|_| positions()) {
+                        Some(positions) => needed.part_packing(&file, &positions, &own),
+                        None => file.packing(&own, columns.as_deref()),
+                    };
+                    Payload::Columns(file, packing)
                 }
             });
             let part = self.parts[number].clone();
@@ -415,7 +419,12 @@ impl DatasetIndex {
     /// Returns the length in bytes of the input of a shard of `rows`, as [`PartSlices::parse`] takes it. Returns `None`
     /// if the rows are not indexed yet.
     pub fn input_bytes(&self, rows: &Range<u64>) -> Option<u64> {
-        let (slices, payloads) = self.cut(rows)?;
+        self.input_bytes_for(rows, &ShardColumns::default())
+    }
+
+    /// Like [`Self::input_bytes`], for a shard that may copy the chunks of uploaded files, as `needed` says.
+    pub fn input_bytes_for(&self, rows: &Range<u64>, needed: &ShardColumns) -> Option<u64> {
+        let (slices, payloads) = self.cut(rows, needed)?;
         Some(contents(&slices).len() as u64 + payloads.iter().map(Payload::bytes).sum::<u64>())
     }
 
@@ -424,7 +433,21 @@ impl DatasetIndex {
     /// # Errors
     /// The rows are not indexed yet, or the upload can't be read.
     pub fn read_input(&self, rows: &Range<u64>, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        let (slices, payloads) = self.cut(rows).ok_or(io::ErrorKind::NotFound)?;
+        self.read_input_for(rows, &ShardColumns::default(), offset, len)
+    }
+
+    /// Like [`Self::read_input`], for the input of [`Self::input_bytes_for`].
+    ///
+    /// # Errors
+    /// As [`Self::read_input`].
+    pub fn read_input_for(
+        &self,
+        rows: &Range<u64>,
+        needed: &ShardColumns,
+        offset: u64,
+        len: usize,
+    ) -> io::Result<Vec<u8>> {
+        let (slices, payloads) = self.cut(rows, needed).ok_or(io::ErrorKind::NotFound)?;
         let head = Source::bytes(contents(&slices).into());
         let all = 0..head.len();
         let (mut out, mut at, end) = (Vec::new(), 0, offset.saturating_add(len as u64));

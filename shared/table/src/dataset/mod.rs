@@ -6,6 +6,7 @@
 //! to the dataset's columns. Within one process, a [`TextScan`] does both for local text files, in one pass.
 
 mod columnar_parts;
+mod copied_part;
 mod doubts;
 mod index;
 mod json_rows;
@@ -23,6 +24,7 @@ mod union;
 mod written;
 
 pub use crate::infer::declare_type;
+pub use copied_part::CopiedPart;
 pub use doubts::{LiteralComparison, NameUses};
 pub use index::{DatasetIndex, JoinedPart};
 pub use quipu_columnar::may_append;
@@ -30,7 +32,7 @@ pub use quipu_table_base::names::given_type;
 pub use records::{CsvLayout, respell_keys, respelled_keys};
 pub use scan_cursor::ScannedTable;
 pub use scanned_blocks::{BlockOrder, ScannedBlocks, ScannedInput};
-pub use schema::{PathColumn, check_dataset};
+pub use schema::{PathColumn, check_dataset, positions_in_file};
 pub use slices::{PartSlices, RowLocation};
 pub use summary::{ColumnSummary, TableSummary};
 pub use text::SliceRecords;

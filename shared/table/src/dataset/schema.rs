@@ -3,7 +3,8 @@
 use crate::cell::{CellKind, MomentKind, classify};
 use crate::read::scalar_of;
 use crate::{STRING_CELL_BYTES_MAX, TableError, names};
-use quipu_spec::dataset::{Dataset, PartLocation};
+use quipu_columnar::ColumnarFile;
+use quipu_spec::dataset::{Dataset, PartLocation, TablePart};
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableSchema};
 use quipu_table_base::Spellings;
 use std::collections::{BTreeSet, HashMap};
@@ -83,6 +84,19 @@ pub(super) fn positions_in_part(
     let mut found: Vec<_> = names.map(|name| positions.remove(&name)).collect();
     found.truncate(schema.columns.len().saturating_sub(constants));
     if positions.is_empty() { Ok(found) } else { Err(TableError::OtherColumns { found: own.join(", ") }) }
+}
+
+/// For each stored column of the dataset, returns its index in the Parquet or Arrow `file` of a part, if it has one.
+///
+/// # Errors
+/// The file has a column that the dataset lacks.
+pub fn positions_in_file(
+    schema: &TableSchema,
+    part: &TablePart,
+    file: &ColumnarFile,
+) -> Result<Vec<Option<usize>>, TableError> {
+    let names = Vec::from_iter(file.types().fields().iter().map(|field| field.name().as_str()));
+    positions_in_part(schema, part.values.len(), &names)
 }
 
 /// Validates an untrusted dataset against its schema.
