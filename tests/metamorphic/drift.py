@@ -1,10 +1,13 @@
 """Tables whose files differ in their types or partitions, or whose keys differ in digits that formulas do not read."""
 
 import io
+import tempfile
 from decimal import Decimal
+from pathlib import Path
 from random import Random
 from urllib.parse import quote
 
+import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 
@@ -148,9 +151,9 @@ def copied_files(trial: Trial, seed: str) -> None:
     require(own.read().select(rows.column_names).cast(rows.schema).equals(rows), "the rows differ")
 
 
-def copied_floats(trial: Trial, _seed: str) -> None:
+def copied_floats(trial: Trial, seed: str) -> None:
     """Floats that are copied from several files have no bounds that omit their NaN, and ints keep their bounds."""
-    out, rows = io.BytesIO(), range(20_000)
+    out, rows = io.BytesIO(), range(Random(seed).randint(17_000, 30_000))
     pq.write_table(pa.table({"id": rows, "x": [float("nan") if row == 5 else 1.0 for row in rows]}), out)
     files = {f"t/{number}.parquet": out.getvalue() for number in range(2)}
     outcome = trial.execute(Command(["map", "t", "-o", "out.parquet"], files, "out.parquet"))
@@ -158,6 +161,22 @@ def copied_floats(trial: Trial, _seed: str) -> None:
     group = pq.read_metadata(io.BytesIO(outcome.files["out.parquet"])).row_group(1)
     has_bounds = [group.column(index).statistics.has_min_max for index in range(2)]
     require(has_bounds == [True, False], f"the columns have bounds: {has_bounds}")
+
+
+def copied_intervals(trial: Trial, seed: str) -> None:
+    """Intervals lose their months in all files, whether or not the other columns of a file are copied."""
+    rows = "select range as id, to_months(range::int + 1) as span from range(20000)"
+    with tempfile.TemporaryDirectory() as directory, duckdb.connect() as database:
+        path, files = Path(directory, "rows.parquet"), {}
+        for number, codec in enumerate(Random(seed).sample(["snappy", "snappy", "zstd", "gzip"], 4)):
+            database.sql(f"copy ({rows}) to '{path}' (compression {codec})")
+            files[f"t/{number}.parquet"] = path.read_bytes()
+        outcome = trial.execute(Command(["map", "t", "-o", "out.parquet"], files, "out.parquet"))
+        require(outcome.exit == 0, f"exit code {outcome.exit}: {outcome.stderr.strip()}")
+        path.write_bytes(outcome.files["out.parquet"])
+        require(pq.read_metadata(path).num_row_groups == len(files), "the row groups of the files are not kept")
+        spans = database.sql(f"select count(distinct span) from '{path}'").fetchall()
+    require(spans == [(1,)], f"there are {spans} different intervals")
 
 
 def close_keys(trial: Trial, seed: str) -> None:
@@ -211,6 +230,7 @@ CHECKS = {
     drifting_types: 3 * len(QUERIES),
     copied_files: len(COPYING_QUERIES),
     copied_floats: 1,
+    copied_intervals: 1,
     close_keys: 2 * len(CLOSE_KEYS),
     partition_values: len(PARTITION_QUERIES),
     pruned_schemas: len(PRUNED_QUERIES),
