@@ -27,6 +27,7 @@ mod index;
 mod infer;
 mod json_record;
 mod layout;
+mod parallel;
 mod projection;
 mod quotes;
 mod read;

@@ -7,7 +7,7 @@
 use super::footer::{FooterWriter, MAGIC, chunk_range};
 use super::row_group::RowGroupWriter;
 use crate::TableError;
-use crate::dataset::in_parallel;
+use crate::parallel::in_parallel;
 use arrow_array::RecordBatch;
 use arrow_schema::{Metadata, Schema, SchemaRef};
 use bytes::{Bytes, BytesMut};
