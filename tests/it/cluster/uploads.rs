@@ -217,7 +217,7 @@ fn row_groups_of_many_files_are_copied_as_in_an_embedded_run() {
         &["--set", "ratio=floor_div(1, id % 70000)", "--on-error", "null"],
     ] {
         let input = path("in");
-        let job = [&["map", &input], options].concat();
+        let job = [&["map", &input, "--quiet"], options].concat();
         cluster.output(&[&job[..], &["-o", &path("remote.parquet")]].concat());
         run(&[&job[..], &["--slots", "1", "-o", &path("local.parquet")]].concat()).ok();
         let [remote, local] =
@@ -226,7 +226,7 @@ fn row_groups_of_many_files_are_copied_as_in_an_embedded_run() {
         let footer = ParquetMetaDataReader::new().parse_and_finish(&bytes::Bytes::from(local)).expect("a footer");
         assert_eq!(Vec::from_iter(footer.row_groups().iter().map(|group| group.num_rows())), groups, "{options:?}");
         let expected = run(&[&job[..], &["-O", "csv"]].concat()).ok();
-        assert!(run(&["map", &path("local.parquet"), "-O", "csv"]).ok() == expected, "{options:?}");
+        assert!(run(&["map", &path("local.parquet"), "-O", "csv", "--quiet"]).ok() == expected, "{options:?}");
     }
 }
 
