@@ -5,7 +5,7 @@ use quipu_ir::TextTest;
 use quipu_spec::block::{TextList, Texts};
 use std::sync::{Arc, Weak};
 
-/// Entries are tested in order, which is about this many times as fast as testing the strings of rows.
+/// All entries are tested once there are at most this many for each row so far. Unlike rows, they are read in order.
 const ENTRIES_PER_ROW: usize = 4;
 /// The results are not kept for a larger dictionary, because no budget is charged for them.
 const ENTRIES_MAX: usize = 1 << 16;
@@ -57,8 +57,10 @@ impl EntryAnswers {
         if own.entries.is_empty() {
             let all =
                 Texts::Coded { dictionary: Arc::clone(dictionary), codes: (0..dictionary.len() as u32).collect() };
-            answer(test, &all, dictionary.len(), answers);
-            own.entries.extend(answers.iter().map(|answer| *answer != 0));
+            // `answers` lasts as long as the engine, so it must not grow beyond a block.
+            let mut wide = Vec::new();
+            answer(test, &all, dictionary.len(), &mut wide);
+            own.entries.extend(wide.iter().map(|answer| *answer != 0));
         }
         let entries = &own.entries[..];
         answers.clear();
@@ -84,6 +86,7 @@ mod tests {
                 }
             }
             assert_eq!(Vec::from_iter(kept.0.iter().map(|own| own.entries.len())), [dictionary.len(); 2]);
+            assert!(answers.capacity() < 9_000);
         }
     }
 }
